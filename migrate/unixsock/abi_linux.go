@@ -2,10 +2,8 @@ package unixsock
 
 import "golang.org/x/sys/unix"
 
-// Of include/uapi/linux/sock_diag.h and unix_diag.h.
+// Of include/uapi/linux/unix_diag.h.
 const (
-	sockDiagByFamily = 20
-
 	udiagShowName  = 1 << 0
 	udiagShowVFS   = 1 << 1
 	udiagShowPeer  = 1 << 2

@@ -8,6 +8,8 @@ import (
 
 	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/internal/diag"
 )
 
 // A Status is the kernel's state of a socket (include/net/tcp_states.h).
@@ -63,7 +65,7 @@ type State struct {
 // Look asks for one unix socket of this network namespace. Without it the error
 // is fs.ErrNotExist.
 func Look(inode uint32) (State, error) {
-	conn, err := dial()
+	conn, err := diag.Dial()
 	if err != nil {
 		return State{}, err
 	}
@@ -75,14 +77,14 @@ func Look(inode uint32) (State, error) {
 // the kernel answers in parts, and of sockets beside one that is made, bound or
 // closed meanwhile one can be left out (unix_diag_dump counts places in a list).
 func List() ([]State, error) {
-	conn, err := dial()
+	conn, err := diag.Dial()
 	if err != nil {
 		return nil, err
 	}
 	defer conn.Close()
 	// Without those that wait: a socket that does not fit into a message ends the
 	// kernel's answer without an error.
-	messages, err := conn.Execute(question(0, showAll&^udiagShowIcons, netlink.Dump))
+	messages, err := diag.Dump(conn, question(0, showAll&^udiagShowIcons))
 	if err != nil {
 		return nil, fmt.Errorf("listing unix sockets: %w", err)
 	}
@@ -108,24 +110,16 @@ func List() ([]State, error) {
 
 const showAll = udiagShowName | udiagShowVFS | udiagShowPeer | udiagShowIcons | udiagShowRqlen | udiagShowUID
 
-func dial() (*netlink.Conn, error) {
-	conn, err := netlink.Dial(unix.NETLINK_SOCK_DIAG, nil)
-	if err != nil {
-		return nil, fmt.Errorf("opening sock_diag for unix sockets: %w", err)
-	}
-	return conn, nil
-}
-
 // question is a struct unix_diag_req: family, protocol, pad, states, ino, show,
 // cookie[2].
-func question(inode, show uint32, flags netlink.HeaderFlags) netlink.Message {
+func question(inode, show uint32) []byte {
 	request := make([]byte, unixDiagReqBytes)
 	request[0] = unix.AF_UNIX
 	binary.NativeEndian.PutUint32(request[4:], ^uint32(0))
 	binary.NativeEndian.PutUint32(request[8:], inode)
 	binary.NativeEndian.PutUint32(request[12:], show)
 	binary.NativeEndian.PutUint64(request[16:], ^uint64(0)) // INET_DIAG_NOCOOKIE
-	return netlink.Message{Header: netlink.Header{Type: sockDiagByFamily, Flags: netlink.Request | flags}, Data: request}
+	return request
 }
 
 func look(conn *netlink.Conn, inode uint32) (State, error) {
@@ -142,14 +136,11 @@ func look(conn *netlink.Conn, inode uint32) (State, error) {
 }
 
 func ask(conn *netlink.Conn, inode, show uint32) (State, error) {
-	messages, err := conn.Execute(question(inode, show, 0))
+	reply, err := diag.Query(conn, question(inode, show))
 	if err != nil {
 		return State{}, err
 	}
-	if len(messages) != 1 {
-		return State{}, fmt.Errorf("got %d replies, expected 1", len(messages))
-	}
-	return parse(messages[0].Data)
+	return parse(reply)
 }
 
 // parse reads a struct unix_diag_msg (family, type, state, pad, ino, cookie[2])

@@ -1,9 +1,7 @@
 package packet
 
-// What x/sys/unix lacks, of include/uapi/linux/packet_diag.h and sock_diag.h.
+// What x/sys/unix lacks, of include/uapi/linux/packet_diag.h.
 const (
-	sockDiagByFamily = 20
-
 	diagReqBytes = 20 // struct packet_diag_req: family, protocol, pad[2], ino, show, cookie[2]
 	diagMsgBytes = 16 // struct packet_diag_msg: family, type, num[2], ino, cookie[2]
 

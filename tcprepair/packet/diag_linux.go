@@ -11,6 +11,7 @@ import (
 	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
 
+	"github.com/pagurus-project/pagurus/internal/diag"
 	"github.com/pagurus-project/pagurus/tcprepair/inet"
 )
 
@@ -25,7 +26,7 @@ type told struct {
 // list describes all packet sockets. The kernel cannot be asked for a single one (packet_diag_handler_dump,
 // net/packet/diag.c).
 func list() ([]netlink.Message, error) {
-	conn, err := netlink.Dial(unix.NETLINK_SOCK_DIAG, nil)
+	conn, err := diag.Dial()
 	if err != nil {
 		return nil, fmt.Errorf("listing packet sockets: %w", err)
 	}
@@ -33,7 +34,7 @@ func list() ([]netlink.Message, error) {
 	request := make([]byte, diagReqBytes)
 	request[0] = unix.AF_PACKET
 	binary.NativeEndian.PutUint32(request[8:], showInfo|showMCList|showRings|showFanout)
-	messages, err := conn.Execute(netlink.Message{Header: netlink.Header{Type: sockDiagByFamily, Flags: netlink.Request | netlink.Dump}, Data: request})
+	messages, err := diag.Dump(conn, request)
 	if err != nil {
 		return nil, fmt.Errorf("listing packet sockets: %w", err)
 	}

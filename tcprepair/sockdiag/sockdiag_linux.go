@@ -10,15 +10,11 @@ import (
 
 	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
+
+	"github.com/pagurus-project/pagurus/internal/diag"
 )
 
-// What x/sys/unix lacks, of include/uapi/linux/sock_diag.h and inet_diag.h.
-const (
-	byFamily     = 20
-	destroy      = 21
-	requestBytes = 56 // struct inet_diag_req_v2
-	info         = 2  // INET_DIAG_INFO
-)
+const info = 2 // INET_DIAG_INFO (include/uapi/linux/inet_diag.h)
 
 // MessageBytes come before the attributes of an answer (struct inet_diag_msg).
 const MessageBytes = 72
@@ -30,25 +26,16 @@ type End struct {
 }
 
 // Dial opens a connection to the kernel. It is of the calling thread's network namespace.
-func Dial() (*netlink.Conn, error) {
-	conn, err := netlink.Dial(unix.NETLINK_INET_DIAG, nil)
-	if err != nil {
-		return nil, fmt.Errorf("opening sock_diag: %w", err)
-	}
-	return conn, nil
-}
+func Dial() (*netlink.Conn, error) { return diag.Dial() }
 
 // request is struct inet_diag_req_v2.
 func (e End) request() []byte {
 	local, remote := e.Local.Addr().Unmap(), e.Remote.Addr().Unmap()
-	r := make([]byte, requestBytes)
-	r[0], r[1] = unix.AF_INET6, unix.IPPROTO_TCP
+	r := diag.InetRequest(unix.AF_INET6, unix.IPPROTO_TCP, diag.AllStates)
 	if local.Is4() {
 		r[0] = unix.AF_INET
 	}
-	const allStates = 1<<32 - 1
 	r[2] = 1 << (info - 1) // of a connection, and what is special about it
-	binary.NativeEndian.PutUint32(r[4:], allStates)
 	// struct inet_diag_sockid: ports, addresses of 16 bytes each, device, cookie.
 	binary.BigEndian.PutUint16(r[8:], e.Local.Port())
 	binary.BigEndian.PutUint16(r[10:], e.Remote.Port())
@@ -63,16 +50,16 @@ func (e End) request() []byte {
 // Ask asks for one: struct inet_diag_msg with its attributes. It is looked up by its addresses and ports, as a packet's socket
 // is, so a listener that a new connection would come to is told where there is none. Without that either it is nil.
 func Ask(conn *netlink.Conn, e End) ([]byte, error) {
-	answers, err := conn.Execute(netlink.Message{Header: netlink.Header{Type: byFamily, Flags: netlink.Request}, Data: e.request()})
+	reply, err := diag.Query(conn, e.request())
 	switch {
 	case errors.Is(err, unix.ENOENT):
 		return nil, nil
 	case err != nil:
 		return nil, fmt.Errorf("querying the connection between %v and %v: %w", e.Local, e.Remote, err)
-	case len(answers) != 1 || len(answers[0].Data) < MessageBytes:
-		return nil, fmt.Errorf("querying the connection between %v and %v: unexpected reply (%d messages)", e.Local, e.Remote, len(answers))
+	case len(reply) < MessageBytes:
+		return nil, fmt.Errorf("querying the connection between %v and %v: truncated reply", e.Local, e.Remote)
 	}
-	return answers[0].Data, nil
+	return reply, nil
 }
 
 // Destroy has the kernel let go of one, and reset it, if it is in one of some states (include/net/tcp_states.h). Not all kernels can do
@@ -91,19 +78,16 @@ func Destroy(conn *netlink.Conn, e End, states ...uint8) error {
 // It returns how many it has found.
 func DestroyOrphans(conn *netlink.Conn, at []netip.Addr) (found int, err error) {
 	const closed = 1<<unix.BPF_TCP_FIN_WAIT1 | 1<<unix.BPF_TCP_FIN_WAIT2 | 1<<unix.BPF_TCP_CLOSING | 1<<unix.BPF_TCP_LAST_ACK
-	const idAt, localAt, inodeAt = 4, 8, 68 // of struct inet_diag_msg
+	const idAt = 4 // of struct inet_diag_msg
 	var errs []error
-	for family, addressBytes := range map[byte]int{unix.AF_INET: 4, unix.AF_INET6: 16} {
-		request := make([]byte, requestBytes)
-		request[0], request[1] = family, unix.IPPROTO_TCP
-		binary.NativeEndian.PutUint32(request[4:], closed)
-		all, err := conn.Execute(netlink.Message{Header: netlink.Header{Type: byFamily, Flags: netlink.Request | netlink.Dump}, Data: request})
+	for _, family := range []byte{unix.AF_INET, unix.AF_INET6} {
+		request := diag.InetRequest(family, unix.IPPROTO_TCP, closed)
+		all, err := diag.Dump(conn, request)
 		errs = append(errs, err)
 		for _, m := range all {
-			if len(m.Data) < MessageBytes || binary.NativeEndian.Uint32(m.Data[inodeAt:]) != 0 {
-				continue
-			}
-			if local, _ := netip.AddrFromSlice(m.Data[localAt:][:addressBytes]); slices.Contains(at, local.Unmap()) {
+			if s, err := diag.ParseInet(m.Data, unix.IPPROTO_TCP); err != nil {
+				errs = append(errs, err)
+			} else if s.Inode == 0 && slices.Contains(at, s.Local.Addr()) {
 				copy(request[8:], m.Data[idAt:])
 				errs = append(errs, end(conn, request))
 				found++
@@ -114,7 +98,7 @@ func DestroyOrphans(conn *netlink.Conn, at []netip.Addr) (found int, err error) 
 }
 
 func end(conn *netlink.Conn, request []byte) error {
-	_, err := conn.Execute(netlink.Message{Header: netlink.Header{Type: destroy, Flags: netlink.Request | netlink.Acknowledge}, Data: request})
+	_, err := conn.Execute(netlink.Message{Header: netlink.Header{Type: unix.SOCK_DESTROY, Flags: netlink.Request | netlink.Acknowledge}, Data: request})
 	if err != nil && !errors.Is(err, unix.ENOENT) {
 		return fmt.Errorf("destroying a connection: %w", err)
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/pagurus-project/pagurus/agent/internal/engine"
 	"github.com/pagurus-project/pagurus/agent/internal/inventory/survey"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
+	"github.com/pagurus-project/pagurus/internal/diag"
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
@@ -52,12 +53,11 @@ func (d *departure) reviewLocal(ctx context.Context, in *engine.Inspection, inve
 // localListeners returns the listeners of an inventory that only programs of its host can reach. hostPath
 // returns "" for a socket that the host does not see.
 func localListeners(inventory *image.Image, hostNetwork bool, hostPath func(string) string) (all []string) {
-	const firstEphemeralPort = 32768
 	for i := range inventory.Files {
 		var at netip.AddrPort
 		if f := &inventory.Files[i]; f.TCP != nil && f.TCP.State == tcprepair.Listen {
 			at = f.TCP.Local
-		} else if f.UDP != nil && !f.UDP.Remote.IsValid() && f.UDP.Local.Port() < firstEphemeralPort {
+		} else if f.UDP != nil && !f.UDP.Remote.IsValid() && f.UDP.Local.Port() < diag.FirstEphemeralPort {
 			at = f.UDP.Local
 		}
 		if a := at.Addr().Unmap(); hostNetwork && a.IsLoopback() {

@@ -6,17 +6,12 @@ import (
 	"slices"
 
 	"github.com/pagurus-project/pagurus/internal/conntrack"
+	"github.com/pagurus-project/pagurus/internal/diag"
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/hostnet"
 	migratev1 "github.com/pagurus-project/pagurus/proto/migrate/v1"
 )
-
-// hostPorts belong to daemons that listen on all addresses of most hosts: SSH, DHCP clients, rpcbind, NTP, mDNS and LLMNR.
-var hostPorts = []uint16{22, 68, 111, 123, 546, 5353, 5355}
-
-// firstEphemeralPort is the default start of net.ipv4.ip_local_port_range. UDP sockets from there on count as clients.
-const firstEphemeralPort = 32768
 
 // A Port is a local endpoint. Its address may be unspecified.
 type Port struct {
@@ -141,10 +136,10 @@ func (s socket) evidence(a netip.Addr, traffic map[Port]migratev1.Evidence) migr
 	switch local, port := s.At.Addr(), s.At.Port(); {
 	case local == a:
 		return migratev1.Evidence_EVIDENCE_BOUND
-	case !local.IsUnspecified() || !s.listening || s.UDP && port >= firstEphemeralPort,
+	case !local.IsUnspecified() || !s.listening || s.UDP && port >= diag.FirstEphemeralPort,
 		local.Is4() && a.Is6(), local.Is6() && a.Is4() && s.v6only:
 		return migratev1.Evidence_EVIDENCE_UNSPECIFIED
-	case slices.Contains(hostPorts, port):
+	case slices.Contains(diag.HostPorts, port):
 		return migratev1.Evidence_EVIDENCE_HOST_PORT
 	default:
 		return max(migratev1.Evidence_EVIDENCE_WILDCARD, traffic[Port{netip.AddrPortFrom(a, port), s.UDP}])

@@ -15,6 +15,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/agent/internal/conffiles"
 	"github.com/pagurus-project/pagurus/internal/basesystem"
+	"github.com/pagurus-project/pagurus/internal/diag"
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/internal/systemd"
 	"github.com/pagurus-project/pagurus/migrate/unixsock"
@@ -88,7 +89,7 @@ func socketHolders(pids []int) (map[uint32]int, error) {
 }
 
 func (l *Local) listen(pid int, p Port) {
-	if !p.UDP || p.At.Port() < firstEphemeralPort {
+	if !p.UDP || p.At.Port() < diag.FirstEphemeralPort {
 		l.serve(pid, portName(p.At.Port()), !p.At.Addr().IsLoopback())
 	}
 }
