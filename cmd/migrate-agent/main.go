@@ -14,9 +14,9 @@ import (
 
 	"github.com/pagurus-project/pagurus/agent"
 	"github.com/pagurus-project/pagurus/cluster/logline"
-	"github.com/pagurus-project/pagurus/cmd/internal/manual"
 	"github.com/pagurus-project/pagurus/cmd/internal/release"
 	"github.com/pagurus-project/pagurus/cmd/internal/serve"
+	"github.com/pagurus-project/pagurus/internal/manual"
 	"github.com/pagurus-project/pagurus/internal/systemd"
 )
 

@@ -12,10 +12,10 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/cluster/logline"
-	"github.com/pagurus-project/pagurus/cmd/internal/manual"
 	"github.com/pagurus-project/pagurus/cmd/internal/release"
 	"github.com/pagurus-project/pagurus/cmd/internal/serve"
 	"github.com/pagurus-project/pagurus/coordinator"
+	"github.com/pagurus-project/pagurus/internal/manual"
 )
 
 // shutdownPatience is how long a shutdown may take, of which most would be

@@ -7,9 +7,9 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/pagurus-project/pagurus/cmd/internal/manual"
 	"github.com/pagurus-project/pagurus/cmd/internal/release"
 	"github.com/pagurus-project/pagurus/coordinator/api"
+	"github.com/pagurus-project/pagurus/internal/manual"
 	"github.com/pagurus-project/pagurus/trust"
 )
 

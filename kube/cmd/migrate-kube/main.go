@@ -20,6 +20,7 @@ import (
 	ctrl "sigs.k8s.io/controller-runtime"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
+	"github.com/pagurus-project/pagurus/internal/manual"
 	"github.com/pagurus-project/pagurus/kube/api/v1alpha1"
 )
 
@@ -51,7 +52,7 @@ func newRoot() *cobra.Command {
 	root := &cobra.Command{Use: "migrate-kube", Short: "Live migration of Kubernetes pods", Version: version, SilenceUsage: true, SilenceErrors: true}
 	root.PersistentFlags().StringVar(&c.kubeconfig, "kubeconfig", "", "`FILE` to use instead of $KUBECONFIG or ~/.kube/config")
 	root.PersistentFlags().StringVar(&c.overrides.CurrentContext, "context", "", "`NAME` of the kubeconfig's context")
-	root.AddCommand(newMove(c), newCheck(c), newDashboard(c), newDoctor(c), newBundle(c), newInPod(c), newController(c), newNode(c), newQuiesce(c))
+	root.AddCommand(newMove(c), newCheck(c), newDashboard(c), newDoctor(c), newBundle(c), newInPod(c), newController(c), newNode(c), newQuiesce(c), manual.Command(1))
 	return root
 }
 
