@@ -73,3 +73,18 @@ Process 7 can move to host-b.
 		}
 	}
 }
+
+func TestMoveHidesInformationalWarnings(t *testing.T) {
+	var r migrate.Report
+	r.State, r.Warnings = migrate.StateDone, []migrate.Finding{
+		{Code: migrate.CodeSupervised, Detail: "the boot is transferred", Hint: "no action needed"},
+		{Code: migrate.CodeLost, Detail: "descriptor 3 is closed"},
+	}
+	for _, full := range []bool{false, true} {
+		var out strings.Builder
+		writeReport(&out, r, full)
+		if text := out.String(); strings.Contains(text, r.Warnings[0].Detail) != full || !strings.Contains(text, r.Warnings[1].Detail) {
+			t.Errorf("full = %v:\n%s", full, text)
+		}
+	}
+}

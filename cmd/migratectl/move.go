@@ -332,7 +332,7 @@ func (m *mover) move(ctx context.Context, req api.MoveRequest) error {
 	if err != nil {
 		return err
 	}
-	if err := m.out.write(r, func(w io.Writer) { conclude(w, r) }); err != nil {
+	if err := m.out.write(r, func(w io.Writer) { writeReport(w, r, r.State != migrate.StateDone) }); err != nil {
 		return err
 	}
 	return withCommand(outcome(r), r.Blockers, os.Args[1:])

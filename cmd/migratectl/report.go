@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 
 	"github.com/pagurus-project/pagurus/migrate"
@@ -56,10 +57,8 @@ func program(command string) string {
 // summarize writes what has become of a migration, and what it cost.
 func summarize(w io.Writer, r migrate.Report) { writeReport(w, r, true) }
 
-// conclude ends the output of a move. The cost is the result of a rehearsal and may explain a failure; after a success it would hide the warnings.
-func conclude(w io.Writer, r migrate.Report) { writeReport(w, r, r.State != migrate.StateDone) }
-
-func writeReport(w io.Writer, r migrate.Report, withCost bool) {
+// writeReport writes the outcome. The full form adds the cost, and the warnings that need no action.
+func writeReport(w io.Writer, r migrate.Report, full bool) {
 	switch r.State {
 	case migrate.StateDone:
 		verb := "Moved"
@@ -106,9 +105,9 @@ func writeReport(w io.Writer, r migrate.Report, withCost bool) {
 	if len(r.Terms.Policies) > 0 {
 		fmt.Fprintf(w, "Policies applied: %s.\n", strings.Join(r.Terms.Policies, ", "))
 	}
-	warnings(w, r.Warnings)
+	warnings(w, slices.DeleteFunc(slices.Clone(r.Warnings), func(f migrate.Finding) bool { return !full && !f.NeedsAttention() }))
 	placement(w, r.Terms.Placement)
-	if withCost {
+	if full {
 		writeCost(w, r)
 	}
 	if r.State.Final() && !r.Settled {

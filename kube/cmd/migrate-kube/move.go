@@ -126,9 +126,7 @@ func (r *request) run(cmd *cobra.Command, args []string) error {
 		fmt.Fprintln(out, m.Name)
 	default:
 		err = listStorage(out, m.Status.Storage)
-		for _, w := range m.Status.Warnings {
-			fmt.Fprintln(out, "warning:", w)
-		}
+		listWarnings(out, &m.Status)
 		if code == 0 {
 			fmt.Fprintln(out, m.Status.Message)
 		}
@@ -137,6 +135,15 @@ func (r *request) run(cmd *cobra.Command, args []string) error {
 		return exitError{code, fmt.Errorf("%s: %s", strings.ToLower(string(m.Status.Phase)), m.Status.Message)}
 	}
 	return err
+}
+
+// listWarnings leaves out those of a successful migration that need no action.
+func listWarnings(out io.Writer, s *v1alpha1.Status) {
+	for _, w := range s.Warnings {
+		if s.Phase != v1alpha1.Succeeded || (migrate.Finding{Code: migrate.Code(w.Code), Hint: w.Hint}).NeedsAttention() {
+			fmt.Fprintln(out, "warning:", w)
+		}
+	}
 }
 
 func listStorage(out io.Writer, places []v1alpha1.DataPlace) error {

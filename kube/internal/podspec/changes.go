@@ -75,7 +75,7 @@ func Changes(pod *corev1.Pod) (all []v1alpha1.Finding) {
 		}
 	}
 	if MountsToken(pod) {
-		warn("current Kubernetes clients reread the file every minute", "the service account token is replaced; the old one expires after the linger time")
+		warn("", "the service account token is replaced, and the old one expires after the linger time; current Kubernetes clients reread the file every minute")
 	}
 	return all
 }
