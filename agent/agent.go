@@ -46,6 +46,8 @@ type Surroundings struct {
 	Glance func(pid int, busy string) (look Inspection, ok bool)
 	// Close, which may be nil, is called by [Agent.Close]. It returns when no call of Orders or Greet is running or will begin.
 	Close func() error
+	// Detours may be nil. Routes then move in the freeze.
+	Detours Detours
 }
 
 // New creates an agent with the caller's dependencies, as for a simulation, and recovers the sessions in the store. Of the
@@ -54,7 +56,7 @@ func New(c Config, store Store, around Surroundings) (*Agent, error) {
 	a := newAgent(c)
 	_, err := a.open(&journal.Journal{Store: store})
 	if err == nil {
-		err = a.sessions.Resume(session.Dependencies{Ask: around.Ask, Dial: around.Dial, PageAddress: around.PageAddress, QuickCheck: around.Glance}, a.addresses)
+		err = a.sessions.Resume(session.Dependencies{Ask: around.Ask, Dial: around.Dial, PageAddress: around.PageAddress, QuickCheck: around.Glance, Detours: around.Detours}, a.addresses)
 	}
 	if err != nil {
 		return nil, errors.Join(err, a.Close())

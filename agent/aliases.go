@@ -28,6 +28,10 @@ type (
 type (
 	// Addresses configures service addresses on the host.
 	Addresses = network.Devices
+	// Detours keeps routed addresses reachable while their routes move.
+	Detours = network.Detours
+	// A Detour is that of one migration.
+	Detour = network.Detour
 	// Guests manages forwarded connections.
 	Guests = network.Guests
 	// A Connection is a TCP connection. Local is the end that has migrated.

@@ -87,6 +87,7 @@ func (a *Agent) start() error {
 	if _, real := c.Guests.(network.HostGuests); real {
 		a.service.Network = &network.Host{Daemon: d, Group: a.group, Advertise: c.Advertise, PageAddress: deps.PageAddress, Dial: deps.Dial}
 		a.service.Network.Maintain()
+		deps.Detours = a.service.Network
 	}
 	if err := a.sessions.Resume(deps, a.addresses); err != nil {
 		return err

@@ -12,6 +12,7 @@ import (
 	"github.com/pagurus-project/pagurus/cluster/logline"
 	"github.com/pagurus-project/pagurus/coordinator/scheduler"
 	"github.com/pagurus-project/pagurus/coordinator/settings"
+	"github.com/pagurus-project/pagurus/internal/wait"
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
@@ -34,7 +35,10 @@ type Router struct {
 	locks  sync.Map // *sync.Mutex by netip.Addr
 }
 
-var _ scheduler.Router = (*Router)(nil)
+var (
+	_ scheduler.Router      = (*Router)(nil)
+	_ scheduler.RouteWaiter = (*Router)(nil)
+)
 
 // A route is the last assignment of an address.
 type route struct {
@@ -65,11 +69,14 @@ func (r *Router) Check(ctx context.Context, addresses []netip.Addr, host string)
 	return blockers
 }
 
-// Assign routes an address to the destination of a migration that is about to commit.
+// Assign routes an address to the destination of an undecided migration, unless that is confirmed already.
 func (r *Router) Assign(ctx context.Context, a netip.Addr, m migrate.Record) error {
 	return r.exclusively(ctx, a, func(ctx context.Context) error {
 		if r.hooks.decided(m.ID) {
 			return errors.New("the migration has ended")
+		}
+		if r.routes.Has(a.String()) && r.current(a, m.To) {
+			return nil
 		}
 		return r.assign(ctx, a, m.To, m.ID)
 	})
@@ -78,6 +85,22 @@ func (r *Router) Assign(ctx context.Context, a netip.Addr, m migrate.Record) err
 // Reconcile routes an address to its owner, or releases it if it has none, unless that is confirmed already.
 func (r *Router) Reconcile(ctx context.Context, a netip.Addr) error {
 	return r.exclusively(ctx, a, func(ctx context.Context) error { return r.reconcile(ctx, a) })
+}
+
+// Await returns when the route of an address is confirmed to lead to its owner. [Router.Lead] calls the hooks.
+func (r *Router) Await(ctx context.Context, a netip.Addr) error {
+	pending := errors.New("the route is not confirmed")
+	for {
+		err := r.exclusively(ctx, a, func(context.Context) error { // a running call may not be in the log yet
+			if owner := r.owners()[a]; owner != "" && !r.current(a, owner) {
+				return pending
+			}
+			return nil
+		})
+		if !errors.Is(err, pending) || !wait.Sleep(ctx, reconcileEvery) {
+			return err
+		}
+	}
 }
 
 // Refresh is Reconcile without trust in earlier results: a router may have lost its table.

@@ -11,16 +11,15 @@ import (
 // UseArming lets the scheduler arm migrations while ready reports that all coordinators can apply [migrate.Armed]. It must be called before Lead.
 func (s *Scheduler) UseArming(ready func() bool) { s.canArm = ready }
 
-// armable reports whether the leader has nothing to do in the freeze, and both agents can commit without it.
+// armable reports whether the leader has no hook to call in the freeze, and both agents can commit without it.
 func (w *worker) armable(r migrate.Record) bool {
-	return w.reservation != nil && w.reservation.canArm && r.Options.CanArm() && !w.hookedInFreeze() && len(w.s.routed(r.Addresses)) == 0 &&
-		w.s.canArm != nil && w.s.canArm()
+	return w.reservation != nil && w.reservation.canArm && r.Options.CanArm() && !w.hookedInFreeze() && w.s.canArm != nil && w.s.canArm()
 }
 
 // allowFreeze arms the migration if it can, and lets the source freeze the process. It fails only if ctx ends.
-func (w *worker) allowFreeze(ctx context.Context) (err error) {
+func (w *worker) allowFreeze(ctx context.Context, routesMoved bool) (err error) {
 	r, _ := w.s.log.Record(w.id)
-	if r.State == migrate.StatePrecopy && !r.Armed && w.armable(r) {
+	if r.State == migrate.StatePrecopy && !r.Armed && w.armable(r) && (routesMoved || len(w.s.routed(r.Addresses)) == 0) {
 		r, err = w.s.write(ctx, w.id, migrate.Armed{Epoch: r.Epoch})
 	}
 	if err != nil || r.State != migrate.StatePrecopy || r.Revoked != nil {

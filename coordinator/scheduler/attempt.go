@@ -145,7 +145,7 @@ func (w *worker) decide(ctx context.Context, d migrate.Decided) error {
 // from then on its silence changes nothing.
 func (w *worker) attend(ctx context.Context, r migrate.Record) (reason string) {
 	w.hear()
-	start := &migratev1.StartRequest{Ref: w.ref(r), Pid: int32(r.PID), Options: migratev1.NewOptions(r.Options), DestinationHost: r.To, AwaitFreeze: w.hooked() || w.armable(r) || w.s.readers.crowded()}
+	start := &migratev1.StartRequest{Ref: w.ref(r), Pid: int32(r.PID), Options: migratev1.NewOptions(r.Options), DestinationHost: r.To, AwaitFreeze: w.hooked() || w.armable(r) || w.s.wantsDetour(r) || w.s.readers.crowded()}
 	for _, p := range r.Addresses {
 		start.Addresses = append(start.Addresses, p.String())
 	}

@@ -80,8 +80,12 @@ func (w *worker) beforeFreeze(ctx context.Context, a migrate.Attempt) []migrate.
 			return found
 		}
 	}
+	moved, found := w.moveRoutesEarly(ctx)
+	if len(found) > 0 || ctx.Err() != nil {
+		return found
+	}
 	w.makeWay(ctx)
-	_ = w.allowFreeze(ctx) // which fails only if ctx ends
+	_ = w.allowFreeze(ctx, moved) // which fails only if ctx ends
 	return nil
 }
 

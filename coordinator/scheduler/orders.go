@@ -112,7 +112,7 @@ func (w *worker) dispose(ctx context.Context, r migrate.Record) error {
 
 // abort tells both sides that the source runs the process.
 func (w *worker) abort(ctx context.Context, r migrate.Record, effects []migrate.Effect) error {
-	awaitRoutes := w.restoreRoutes(ctx, r)
+	withRoutes := w.restoreRoutes(ctx, r)
 	return each(effects, func(side migrate.Side) error {
 		var event migrate.Event
 		err := w.order(ctx, r, side, "roll back", func(ctx context.Context, agent migratev1.AgentClient) (err error) {
@@ -133,7 +133,7 @@ func (w *worker) abort(ctx context.Context, r migrate.Record, effects []migrate.
 			return err
 		}
 		if settled, ok := event.(migrate.SourceSettled); ok {
-			event = awaitRoutes(settled)
+			event = withRoutes(settled)
 		}
 		return w.write(ctx, event)
 	})
@@ -172,6 +172,9 @@ func targetSettled(resp *migratev1.DecideResponse) (migrate.Event, error) {
 // forget lets both sides drop what they remember.
 func (w *worker) forget(ctx context.Context, r migrate.Record, effects []migrate.Effect) error {
 	w.logger.Info("settled", logline.KeyState, r.State, logline.KeyReason, r.Reason)
+	if err := w.awaitRoutes(ctx, r); err != nil {
+		return err
+	}
 	err := each(effects, func(side migrate.Side) error {
 		return w.order(ctx, r, side, "discard its migration state", func(ctx context.Context, agent migratev1.AgentClient) error {
 			_, err := agent.Forget(ctx, &migratev1.ForgetRequest{Ref: w.refOn(r, side)})

@@ -28,6 +28,9 @@ func (s *Scheduler) probePaths(ctx context.Context, l look, use *migratev1.Netwo
 		return true
 	}
 	req := &migratev1.ProbePathRequest{DestinationHost: l.to, Use: use, DropConnections: l.options.DropConnections}
+	for _, a := range s.routed(f.addresses) {
+		req.RoutedAddresses = append(req.RoutedAddresses, a.String())
+	}
 	if l.options.ToPod != "" { // a pod has a tunnel of its own, so only the page port is tested
 		req.Use, req.DropConnections = nil, true
 	}
@@ -53,7 +56,7 @@ func (s *Scheduler) probePaths(ctx context.Context, l look, use *migratev1.Netwo
 			if err == nil {
 				f.blockers = append(f.blockers, findings(resp.GetBlockers())...)
 				f.warnings = append(f.warnings, findings(resp.GetWarnings())...)
-				req.Use, req.OnlyIfOwner = &migratev1.NetworkUse{Forwarded: resp.GetForeign()}, true
+				req.Use, req.OnlyIfOwner, req.RoutedAddresses = &migratev1.NetworkUse{Forwarded: resp.GetForeign()}, true, nil
 			}
 			return err
 		})

@@ -85,6 +85,9 @@ func (w *worker) preflight(ctx context.Context, r migrate.Record) error {
 	if abort, is := f.overLimit(); is {
 		return w.write(ctx, abort)
 	}
+	if len(f.blockers) == 0 {
+		w.repairRoutes(ctx, f.addresses)
+	}
 	w.reservation = &reservation{pageAddress: f.pageAddress, token: token, canArm: f.canArm, storagePlan: f.storagePlan}
 	event := migrate.PreflightDone{
 		Epoch: w.epoch, ToPID: f.toPID, Command: f.command(r.PID), Blockers: f.blockers, Warnings: f.warnings,

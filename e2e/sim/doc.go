@@ -10,7 +10,7 @@
 //	server     a coordinator and its disk                     host      an agent, its journal and addresses
 //	engine     processes, as packages source and target promise to treat them
 //	operator   moves, cancels and fences                      judge     I1 to I4, after each step and in the end
-//	postcopy   pages that follow the switch-over, and I5
+//	postcopy   pages that follow the switch-over, and I5      routes    routed addresses, their hook and detours
 //
 // A schedule that fails names its seed, and this tells its story, with what the daemons log:
 //

@@ -49,8 +49,10 @@ const (
 
 func (w *world) addProgram(pid int, on *host, served bool) {
 	p := &program{pid: pid}
-	if served {
-		p.address = netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 0, 0, byte(pid)}), 24)
+	if a := netip.AddrFrom4([4]byte{10, 0, 0, byte(pid)}); w.routes != nil {
+		p.address, w.routes[a] = netip.PrefixFrom(a, 32), new(route)
+	} else if served {
+		p.address = netip.PrefixFrom(a, 24)
 	}
 	w.programs, on.copies[pid] = append(w.programs, p), &instance{program: p}
 }

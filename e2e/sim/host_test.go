@@ -28,6 +28,7 @@ type host struct {
 	journal   fstest.MapFS
 	addresses map[netip.Addr]bool
 	silent    map[string][]netip.Addr
+	detours   map[string]agent.Detour
 }
 
 type agentServer = migratev1.AgentServer
@@ -52,7 +53,7 @@ func (h *host) lose(power bool) {
 		}
 	}
 	if power {
-		h.pagers = map[string]*pager{}
+		h.pagers, h.detours = map[string]*pager{}, map[string]agent.Detour{}
 		h.copies, h.journal, h.addresses, h.silent = map[int]*instance{}, fstest.MapFS{}, map[netip.Addr]bool{}, map[string][]netip.Addr{}
 	}
 }
@@ -80,7 +81,7 @@ func (h *host) serve(l *life) error {
 			defer cancel()
 			return l.dial(ctx, &h.w.host(name).node)
 		},
-		PageAddress: h.name,
+		PageAddress: h.name, Detours: device{k},
 		Close: func() error {
 			l.serves = nil
 			l.serving.Wait()
@@ -97,7 +98,7 @@ func (h *host) serve(l *life) error {
 		return err
 	}
 	terminated := make(chan struct{})
-	l.serves, l.stop = greeter{a.Orders(), a}, sync.OnceFunc(func() { close(terminated) })
+	l.serves, l.stop = greeter{a.Orders(), a, k}, sync.OnceFunc(func() { close(terminated) })
 	select {
 	case <-l.ctx.Done():
 		return a.Close()

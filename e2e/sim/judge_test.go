@@ -36,6 +36,7 @@ func (w *world) violate(format string, args ...any) {
 // judgeStep has each copy that runs serve a client.
 func (w *world) judgeStep() {
 	for _, p := range w.programs {
+		w.judgeRoute(p)
 		var runs *instance
 		whole, answering := 0, 0
 		for _, h := range w.hosts {
@@ -156,7 +157,7 @@ func (w *world) unrest() string {
 	if len(w.wires) > 0 {
 		return "I4: a page connection is open on " + w.wires[0].owner.name
 	}
-	return ""
+	return w.routeUnrest()
 }
 
 // settle waits until all faults are over, and then for the dust.

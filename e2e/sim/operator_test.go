@@ -42,6 +42,9 @@ func (w *world) setUp() {
 		if p.address.IsValid() {
 			_ = w.request("address add", func(ctx context.Context, c *coordinator) error {
 				_, err := c.keeper.Add(ctx, p.address, w.where(p).name)
+				if err == nil && w.routes != nil {
+					err = errors.Join(c.setAddressHook(ctx), c.router.Reconcile(ctx, p.address.Addr()))
+				}
 				return err
 			})
 		}

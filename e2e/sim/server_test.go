@@ -16,6 +16,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/cluster/member"
 	"github.com/pagurus-project/pagurus/coordinator/addresses"
+	"github.com/pagurus-project/pagurus/coordinator/hooks"
 	"github.com/pagurus-project/pagurus/coordinator/replog"
 	"github.com/pagurus-project/pagurus/coordinator/scheduler"
 	"github.com/pagurus-project/pagurus/migrate"
@@ -39,6 +40,7 @@ type coordinator struct {
 	log       *replog.Log
 	scheduler *scheduler.Scheduler
 	keeper    *addresses.Keeper
+	router    *hooks.Router
 	transport *transport
 }
 
@@ -96,6 +98,7 @@ func (s *server) serve(l *life, conf *raft.Config, timing replog.Timing, names [
 	c.scheduler = scheduler.New(c.log, agents{l}, nil, nil, scheduler.DefaultTiming(), func(string) {}, l.logger)
 	c.scheduler.UseArming(func() bool { return s.w.arms })
 	c.keeper = addresses.New(c.log, agents{l}, s.w.gossip, l.logger)
+	leadRoutes := c.useRouter(l)
 	if !c.log.Bootstrapped() {
 		var all []replog.Server
 		for _, name := range names {
@@ -111,6 +114,9 @@ func (s *server) serve(l *life, conf *raft.Config, timing replog.Timing, names [
 		c.log.Lead(ctx, func(ctx context.Context, term uint64) {
 			var both sync.WaitGroup
 			both.Go(func() { c.keeper.Lead(ctx) })
+			if s.w.routes != nil {
+				both.Go(leadRoutes(ctx, term))
+			}
 			c.scheduler.Lead(ctx, term)
 			both.Wait()
 		})

@@ -59,7 +59,8 @@ func (l *life) dial(ctx context.Context, to *node) (net.Conn, error) {
 // A greeter is what an agent serves.
 type greeter struct {
 	agentServer
-	agent *agent.Agent
+	agent  *agent.Agent
+	kernel kernel
 }
 
 // hangUp does what the kernel does with the connections of a daemon that has died.

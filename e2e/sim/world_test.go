@@ -7,6 +7,7 @@ import (
 	"io"
 	"log/slog"
 	"math/rand/v2"
+	"net/netip"
 	"sync"
 	"time"
 
@@ -28,6 +29,9 @@ type world struct {
 	programs []*program
 	operator *life
 	arms     bool // all coordinators are of this release
+
+	routes     map[netip.Addr]*route // nil: no address is routed
+	undetoured map[string]bool       // by migration: its route moves in the freeze
 
 	network
 	plot
@@ -54,6 +58,9 @@ func newWorld(seed uint64, story io.Writer) *world {
 	w.ctx, w.end = context.WithCancel(context.Background())
 	w.cuts, w.verdicts = map[[2]*node]int{}, newVerdicts()
 	w.arms = !w.oneIn(4)
+	if seed%routedEvery == firstRouted {
+		w.routes, w.undetoured = map[netip.Addr]*route{}, map[string]bool{}
+	}
 	w.operator = (&node{w: w, name: "operator"}).newLife()
 	w.addServers("one", "two", "three")
 	w.addHosts("host-a", "host-b", "host-c")

@@ -17,7 +17,7 @@ const (
 	inetDiagSKV6Only   = 11 // INET_DIAG_SKV6ONLY
 
 	// Offsets in struct inet_diag_msg.
-	idiagState, idiagSport, idiagDport, idiagSrc, idiagDst, idiagInode = 1, 4, 6, 8, 24, 68
+	idiagState, idiagSport, idiagDport, idiagSrc, idiagDst, idiagIf, idiagInode = 1, 4, 6, 8, 24, 40, 68
 )
 
 // AllStates selects sockets in any state.
@@ -33,6 +33,7 @@ var HostPorts = []uint16{22, 68, 111, 123, 546, 5353, 5355}
 type Inet struct {
 	Local, Remote netip.AddrPort
 	Inode         uint32 // 0 if no process has it: it is closing, or not accepted yet
+	Device        int    // the index of the device that it is bound to, or 0
 	UDP           bool
 	Listening     bool // for UDP: not connected
 	V6Only        bool
@@ -84,7 +85,7 @@ func ParseInet(data []byte, protocol byte) (s Inet, err error) {
 		return netip.AddrPortFrom(a, binary.BigEndian.Uint16(data[port:]))
 	}
 	s.Local, s.Remote, s.UDP = endpoint(idiagSrc, idiagSport), endpoint(idiagDst, idiagDport), protocol == unix.IPPROTO_UDP
-	s.Inode = binary.NativeEndian.Uint32(data[idiagInode:])
+	s.Inode, s.Device = binary.NativeEndian.Uint32(data[idiagInode:]), int(binary.NativeEndian.Uint32(data[idiagIf:]))
 	s.Listening = data[idiagState] == unix.BPF_TCP_LISTEN || s.UDP && data[idiagState] == unix.BPF_TCP_CLOSE
 	attributes, err := netlink.UnmarshalAttributes(data[inetDiagMsgBytes:])
 	for _, a := range attributes {

@@ -11,7 +11,7 @@
 //     does the same for local sockets that use one of its addresses.
 //
 // The firewall drops every packet from the tunnel that does not belong to a
-// migrated connection. The tunnel is not encrypted: it carries packets that also
+// migrated connection or a [Detour]. The tunnel is not encrypted: it carries packets that also
 // cross the network between the client and the address owner.
 //
 // Replies are sized to fit the tunnel. A client's full-size packet cannot be, so

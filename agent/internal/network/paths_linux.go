@@ -36,11 +36,17 @@ type Host struct {
 	Advertise   netip.Addr
 	PageAddress string
 	Dial        func(ctx context.Context, host, address string) (net.Conn, error)
+
+	tunnelPeers sync.Map // the netip.Addr of each host whose last probe for a detour has succeeded
 }
 
 // ProbePath tests the paths to a destination whose page listener is at pages, for the flows that would be forwarded.
 func (h *Host) ProbePath(ctx context.Context, req *migratev1.ProbePathRequest, pages netip.AddrPort, flows []hostnet.Flow) (blockers, warnings []migrate.Finding, err error) {
 	from, to := h.Host, req.GetDestinationHost()
+	routed, err := convert.Parse(req.GetRoutedAddresses(), netip.ParseAddr)
+	if err != nil {
+		return nil, nil, err
+	}
 	conn, err := h.Dial(ctx, to, pages.String())
 	if err != nil {
 		return []migrate.Finding{migrate.Findingf(migrate.CodeNetworkPath,
@@ -53,10 +59,18 @@ func (h *Host) ProbePath(ctx context.Context, req *migratev1.ProbePathRequest, p
 		return nil, nil, err
 	}
 	result := pathprobe.Result{Firewalled: true} // unless a probe finds otherwise
-	if !req.GetDropConnections() {
-		if result, err = pathprobe.Ask(conn, h.probeHosts(pages.Addr()), flows); err != nil {
+	if req.GetDropConnections() {
+		flows = nil
+	}
+	if !req.GetDropConnections() || len(routed) > 0 {
+		if result, err = pathprobe.Ask(conn, h.probeHosts(pages.Addr()), flows, len(routed) > 0); err != nil {
 			return nil, nil, err
 		}
+	}
+	if h.noteTunnel(to, pages.Addr(), result); result.Detour {
+		warnings = detourWarnings(pages, routed, result.Tunnel)
+	} else if len(routed) > 0 {
+		warnings = detourWarnings(pages, routed, "the agent on "+to+" is of an earlier release")
 	}
 	switch {
 	case len(flows) == 0:
@@ -89,9 +103,18 @@ func (h *Host) AnswerProbe(conn net.Conn, peer string) error {
 		return err
 	}
 	// The peer reports failures, and hangs up early if it only tests the page port.
-	_ = pathprobe.Answer(conn, h.probeHosts(address))
+	result, _ := pathprobe.Answer(conn, h.probeHosts(address))
+	h.noteTunnel(peer, address, result)
 	conn.Close()
 	return nil
+}
+
+func (h *Host) noteTunnel(peer string, address netip.Addr, r pathprobe.Result) {
+	if r.Tunnel != "" {
+		h.tunnelPeers.Delete(peer)
+	} else if r.Detour {
+		h.tunnelPeers.Store(peer, address)
+	}
 }
 
 func (h *Host) probeHosts(peer netip.Addr) pathprobe.Hosts {

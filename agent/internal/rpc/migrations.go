@@ -132,8 +132,11 @@ func (s *Service) Start(ctx context.Context, req *migratev1.StartRequest) (_ *mi
 	return &migratev1.StartResponse{}, s.Sessions.Start(ctx, d)
 }
 
-// Freeze lets a source that waits freeze the process, and arms either side.
+// Freeze lets a source that waits freeze the process, and arms either side. Before that, it may be asked to open a detour.
 func (s *Service) Freeze(_ context.Context, req *migratev1.FreezeRequest) (*migratev1.FreezeResponse, error) {
+	if req.GetDetour() {
+		return &migratev1.FreezeResponse{Detour: true}, s.Sessions.OpenDetour(attemptOf(req.GetRef()))
+	}
 	return &migratev1.FreezeResponse{}, s.Sessions.AllowFreeze(attemptOf(req.GetRef()), req.GetArmed(), req.GetAddressesIndex())
 }
 

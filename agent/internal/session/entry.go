@@ -44,6 +44,7 @@ type entry struct {
 	Plan      json.RawMessage `json:"plan,omitempty"`      // the engine's
 	Addresses []netip.Prefix  `json:"addresses,omitempty"` // the service addresses that migrate
 	PostCopy  *postCopyEntry  `json:"post_copy,omitempty"` // nil in pre-copy mode
+	Detour    bool            `json:"detour,omitempty"`    // this host's end of it may be open
 
 	// Standalone marks a checkpoint or restore, which no coordinator knows. Committed is its decision; the default is to abort.
 	Standalone bool `json:"alone,omitempty"`

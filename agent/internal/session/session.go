@@ -245,6 +245,9 @@ func (s *session) forget() error {
 			return err
 		}
 	}
+	if err := s.closeDetour(); err != nil {
+		return err
+	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.sessions[id] != s {

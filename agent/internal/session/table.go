@@ -46,6 +46,7 @@ type Dependencies struct {
 	QuickCheck func(pid int, busy string) (engine.Inspection, bool)
 	// SetFencedCopies publishes the migrations whose process this host runs although it was fenced. It may be nil.
 	SetFencedCopies func(migrations []string)
+	Detours         network.Detours // may be nil
 }
 
 // A Table holds the sessions of one agent.
@@ -61,6 +62,7 @@ type Table struct {
 	locks     processLocks
 	drivers   sync.WaitGroup // the goroutines that call the engine
 	publishMu sync.Mutex     // orders the calls of SetFencedCopies
+	detourMu  sync.Mutex     // orders the calls of Detours; taken before mu
 
 	mu       sync.Mutex
 	sessions map[string]*session // by migration
@@ -274,7 +276,9 @@ func (t *Table) expire() {
 			if !slices.Contains(old, s) {
 				continue
 			}
-			if resp, err := t.askDecision(t.Alive, s.state()); err == nil && (!resp.GetKnown() || migrate.State(resp.GetState()).Final()) {
+			resp, err := t.askDecision(t.Alive, s.state())
+			serving := s.state().Detour && !resp.GetFenced() // a route may have yet to return
+			if err == nil && (!resp.GetKnown() || migrate.State(resp.GetState()).Final() && !serving) {
 				s.forgetIfOver()
 			}
 		}

@@ -11,12 +11,13 @@
 package migratev1
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
-	durationpb "google.golang.org/protobuf/types/known/durationpb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	durationpb "google.golang.org/protobuf/types/known/durationpb"
 )
 
 const (
@@ -2587,8 +2588,11 @@ type FreezeRequest struct {
 	Armed bool `protobuf:"varint,2,opt,name=armed,proto3" json:"armed,omitempty"`
 	// With armed, as in SetAddressesRequest.
 	AddressesIndex uint64 `protobuf:"varint,3,opt,name=addresses_index,json=addressesIndex,proto3" json:"addresses_index,omitempty"`
-	unknownFields  protoimpl.UnknownFields
-	sizeCache      protoimpl.SizeCache
+	// The agent only opens its end of the detour for the routed addresses, and a source keeps waiting.
+	// A source of an earlier release freezes instead, and the routes then move in the freeze.
+	Detour        bool `protobuf:"varint,4,opt,name=detour,proto3" json:"detour,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *FreezeRequest) Reset() {
@@ -2642,8 +2646,17 @@ func (x *FreezeRequest) GetAddressesIndex() uint64 {
 	return 0
 }
 
+func (x *FreezeRequest) GetDetour() bool {
+	if x != nil {
+		return x.Detour
+	}
+	return false
+}
+
 type FreezeResponse struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The detour is open.
+	Detour        bool `protobuf:"varint,1,opt,name=detour,proto3" json:"detour,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2676,6 +2689,13 @@ func (x *FreezeResponse) ProtoReflect() protoreflect.Message {
 // Deprecated: Use FreezeResponse.ProtoReflect.Descriptor instead.
 func (*FreezeResponse) Descriptor() ([]byte, []int) {
 	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{30}
+}
+
+func (x *FreezeResponse) GetDetour() bool {
+	if x != nil {
+		return x.Detour
+	}
+	return false
 }
 
 type RunHookRequest struct {
@@ -5098,12 +5118,14 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\taddresses\x18\a \x03(\tR\taddresses\x12!\n" +
 	"\fawait_freeze\x18\b \x01(\bR\vawaitFreeze\x12!\n" +
 	"\fstorage_plan\x18\t \x01(\fR\vstoragePlan\"\x0f\n" +
-	"\rStartResponse\"y\n" +
+	"\rStartResponse\"\x91\x01\n" +
 	"\rFreezeRequest\x12)\n" +
 	"\x03ref\x18\x01 \x01(\v2\x17.pagurus.migrate.v1.RefR\x03ref\x12\x14\n" +
 	"\x05armed\x18\x02 \x01(\bR\x05armed\x12'\n" +
-	"\x0faddresses_index\x18\x03 \x01(\x04R\x0eaddressesIndex\"\x10\n" +
-	"\x0eFreezeResponse\"r\n" +
+	"\x0faddresses_index\x18\x03 \x01(\x04R\x0eaddressesIndex\x12\x16\n" +
+	"\x06detour\x18\x04 \x01(\bR\x06detour\"(\n" +
+	"\x0eFreezeResponse\x12\x16\n" +
+	"\x06detour\x18\x01 \x01(\bR\x06detour\"r\n" +
 	"\x0eRunHookRequest\x12\x18\n" +
 	"\aprogram\x18\x01 \x01(\tR\aprogram\x12\x14\n" +
 	"\x05point\x18\x02 \x01(\tR\x05point\x12\x12\n" +

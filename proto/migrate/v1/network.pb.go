@@ -7,11 +7,12 @@
 package migratev1
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -30,6 +31,8 @@ type ProbePathRequest struct {
 	OnlyIfOwner bool `protobuf:"varint,4,opt,name=only_if_owner,json=onlyIfOwner,proto3" json:"only_if_owner,omitempty"`
 	// No connection will be forwarded.
 	DropConnections bool `protobuf:"varint,5,opt,name=drop_connections,json=dropConnections,proto3" json:"drop_connections,omitempty"`
+	// The routed service addresses that migrate. Their detour needs the tunnel, even if direct forwarding works.
+	RoutedAddresses []string `protobuf:"bytes,6,rep,name=routed_addresses,json=routedAddresses,proto3" json:"routed_addresses,omitempty"`
 	unknownFields   protoimpl.UnknownFields
 	sizeCache       protoimpl.SizeCache
 }
@@ -99,6 +102,13 @@ func (x *ProbePathRequest) GetDropConnections() bool {
 	return false
 }
 
+func (x *ProbePathRequest) GetRoutedAddresses() []string {
+	if x != nil {
+		return x.RoutedAddresses
+	}
+	return nil
+}
+
 type ProbePathResponse struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Blockers []*Finding             `protobuf:"bytes,1,rep,name=blockers,proto3" json:"blockers,omitempty"`
@@ -164,13 +174,14 @@ var File_migrate_v1_network_proto protoreflect.FileDescriptor
 
 const file_migrate_v1_network_proto_rawDesc = "" +
 	"\n" +
-	"\x18migrate/v1/network.proto\x12\x12pagurus.migrate.v1\x1a\x16migrate/v1/agent.proto\"\xe1\x01\n" +
+	"\x18migrate/v1/network.proto\x12\x12pagurus.migrate.v1\x1a\x16migrate/v1/agent.proto\"\x8c\x02\n" +
 	"\x10ProbePathRequest\x12)\n" +
 	"\x10destination_host\x18\x01 \x01(\tR\x0fdestinationHost\x12!\n" +
 	"\fpage_address\x18\x02 \x01(\tR\vpageAddress\x120\n" +
 	"\x03use\x18\x03 \x01(\v2\x1e.pagurus.migrate.v1.NetworkUseR\x03use\x12\"\n" +
 	"\ronly_if_owner\x18\x04 \x01(\bR\vonlyIfOwner\x12)\n" +
-	"\x10drop_connections\x18\x05 \x01(\bR\x0fdropConnections\"\xbf\x01\n" +
+	"\x10drop_connections\x18\x05 \x01(\bR\x0fdropConnections\x12)\n" +
+	"\x10routed_addresses\x18\x06 \x03(\tR\x0froutedAddresses\"\xbf\x01\n" +
 	"\x11ProbePathResponse\x127\n" +
 	"\bblockers\x18\x01 \x03(\v2\x1b.pagurus.migrate.v1.FindingR\bblockers\x127\n" +
 	"\bwarnings\x18\x02 \x03(\v2\x1b.pagurus.migrate.v1.FindingR\bwarnings\x128\n" +

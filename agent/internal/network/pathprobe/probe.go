@@ -28,13 +28,15 @@ type Result struct {
 	Direct string
 	// Tunnel says why the tunnel does not work; empty if it works or is not needed.
 	Tunnel string
+	// Detour says that the tunnel was wanted for a detour. Tunnel then applies even if direct forwarding works.
+	Detour bool
 	// Firewalled says that the peer tracks connections.
 	Firewalled bool
 }
 
 // Err returns nil if one of the paths works.
 func (r Result) Err() error {
-	if r.Tunnel == "" {
+	if r.Direct == "" || r.Tunnel == "" {
 		return nil
 	}
 	return fmt.Errorf("direct forwarding: %s; tunnel: %s", r.Direct, r.Tunnel)
@@ -42,11 +44,13 @@ func (r Result) Err() error {
 
 // An offer is the first message of each side.
 type offer struct {
-	Port       uint16         `json:"port"`
-	Addresses  []netip.Addr   `json:"addresses"`
-	Nonce      nonce          `json:"nonce"` // which this side's probes carry
-	Firewalled bool           `json:"firewalled"`
-	Flows      []hostnet.Flow `json:"flows,omitempty"` // which this side would forward
+	Port        uint16         `json:"port"`
+	Addresses   []netip.Addr   `json:"addresses"`
+	Nonce       nonce          `json:"nonce"` // which this side's probes carry
+	Firewalled  bool           `json:"firewalled"`
+	Flows       []hostnet.Flow `json:"flows,omitempty"` // which this side would forward
+	WantsDetour bool           `json:"wants_detour,omitempty"`
+	CanDetour   bool           `json:"can_detour,omitempty"`
 }
 
 // A step is every later message.
@@ -66,24 +70,21 @@ type session struct {
 }
 
 // Answer is the destination's side of a probe.
-func Answer(conn io.ReadWriter, h Hosts) error {
-	_, err := Ask(conn, h, nil)
-	return err
-}
+func Answer(conn io.ReadWriter, h Hosts) (Result, error) { return Ask(conn, h, nil, false) }
 
 // Ask probes the paths for a sample of flows that this host would forward to the
-// peer. An error means that the result is unknown.
-func Ask(conn io.ReadWriter, h Hosts, flows []hostnet.Flow) (Result, error) {
+// peer, and the tunnel in any case if a detour is wanted. An error means that the result is unknown.
+func Ask(conn io.ReadWriter, h Hosts, flows []hostnet.Flow, detour bool) (Result, error) {
 	s := &session{Hosts: h, in: json.NewDecoder(io.LimitReader(conn, maxInputBytes)), out: json.NewEncoder(conn)}
-	s.ours = offer{Port: h.Self.Port(), Firewalled: conntrack.Active(), Flows: flows}
+	s.ours = offer{Port: h.Self.Port(), Firewalled: conntrack.Active(), Flows: flows, WantsDetour: detour, CanDetour: true}
 	_, _ = rand.Read(s.ours.Nonce[:]) // never fails
 	s.ours.Addresses, s.err = hostnet.Reachable(h.Self.Addr())
 	s.exchange(s.ours, &s.theirs)
 	s.theirs.Addresses = slices.DeleteFunc(s.theirs.Addresses, func(a netip.Addr) bool { return !a.IsGlobalUnicast() || h.Other(a) })
 
-	r := Result{Direct: s.probeDirect(), Firewalled: s.theirs.Firewalled}
-	if r.Direct != "" && s.err == nil {
-		r.Tunnel = s.probeTunnel()
+	r := Result{Direct: s.probeDirect(), Firewalled: s.theirs.Firewalled, Detour: detour && s.theirs.CanDetour || s.theirs.WantsDetour}
+	if (r.Direct != "" || r.Detour) && s.err == nil {
+		r.Tunnel = s.probeTunnel(r.Direct != "")
 	}
 	if s.err != nil {
 		return Result{}, fmt.Errorf("probing the path to %v: %w", h.Peer, s.err)

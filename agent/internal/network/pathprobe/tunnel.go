@@ -16,38 +16,47 @@ import (
 
 var (
 	probingMu sync.Mutex
-	probing   = make(map[netip.Addr]int) // running probes by peer
+	probing   = make(map[netip.Addr]*peerProbes)
 )
 
-// addPeer adds a peer to the tunnel. Once the last probe has called done, the peer
-// stays only if it was selected.
-func addPeer(self netip.AddrPort, peer netip.Addr) (done func(), err error) {
+// peerProbes are the running probes of one peer.
+type peerProbes struct {
+	count int
+	keep  bool // one has succeeded, now or earlier
+}
+
+// addPeer adds a peer to the tunnel. Once the last probe has called done, a new peer stays only if a probe has succeeded.
+func addPeer(self netip.AddrPort, peer netip.Addr) (done func(works bool), err error) {
 	probingMu.Lock()
 	defer probingMu.Unlock()
-	probing[peer]++
-	return func() {
+	if probing[peer] == nil {
+		known, err := tunnel.Peers()
+		probing[peer] = &peerProbes{keep: err != nil || slices.Contains(known, peer)}
+	}
+	p := probing[peer]
+	p.count++
+	return func(works bool) {
 		probingMu.Lock()
 		defer probingMu.Unlock()
-		if probing[peer]--; probing[peer] > 0 {
+		if p.count, p.keep = p.count-1, p.keep || works; p.count > 0 {
 			return
 		}
-		delete(probing, peer)
-		if selected, err := tunnel.Selected(); err == nil && !selected[peer].IsValid() {
-			_ = tunnel.RemovePeer(peer) // an unselected peer carries nothing
+		if delete(probing, peer); !p.keep {
+			_ = tunnel.RemovePeer(peer) // it carries nothing
 		}
 	}, tunnel.AddPeer(self, peer)
 }
 
-// probeTunnel selects the tunnel, or returns why it does not work.
-func (s *session) probeTunnel() string {
+// probeTunnel returns why the tunnel does not work, or "". If selects is set, it becomes the path of forwarded connections.
+func (s *session) probeTunnel(selects bool) (problem string) {
 	if s.ours.Port != s.theirs.Port {
 		return fmt.Sprintf("the agents need the same page_port, and have %d and %d", s.ours.Port, s.theirs.Port)
 	}
 	route, link, err := routeTo(s.Peer)
 	if err == nil {
-		var done func()
+		var done func(bool)
 		done, err = addPeer(s.Self, s.Peer)
-		defer done()
+		defer func() { done(problem == "") }()
 	}
 	if problem := s.agree(cmp.Or(err, s.canSendReplies()), nil).Problem; problem != "" {
 		return problem
@@ -65,6 +74,9 @@ func (s *session) probeTunnel() string {
 		if problem := s.cross(tunnel.Device, probePacket(s.Self.Addr(), s.Peer, s.ours.Nonce, probe.size), probe.lost); problem != "" {
 			return problem
 		}
+	}
+	if !selects {
+		return ""
 	}
 	return s.agree(hostnet.UseTunnel(s.Peer, s.theirs.Addresses, mtu-tunnel.Overhead), nil).Problem
 }
