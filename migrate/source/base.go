@@ -9,16 +9,9 @@ import (
 
 // sendBase sends the image that preflight took, if the destination can apply patches to it.
 // Otherwise the freeze sends its layout and image in full.
-func (s *stream) sendBase(ctx context.Context, heard *replies, encoded []byte) error {
-	if encoded == nil {
+func (s *stream) sendBase(ctx context.Context, encoded []byte) (err error) {
+	if encoded == nil || s.features.Schema != image.BaseSchema() {
 		return nil
-	}
-	if err := s.sender.Message(ctx, wire.KindBarrier, wire.EncodeBarrier(wire.AskBase)); err != nil {
-		return err
-	}
-	reply, err := heard.await(ctx, wire.Placed, wire.AskBase)
-	if err != nil || reply.Schema != image.BaseSchema() {
-		return err
 	}
 	if s.base, err = image.DecodeBase(encoded); err != nil {
 		return err

@@ -118,31 +118,31 @@ func (m *Migration) foreignDatabases(inventory *image.Image) (paths []string) {
 }
 
 // findDatabases explains the databases of the frozen tree. scanned waits for scanAhead.
-func (m *Migration) findDatabases(ctx context.Context, scanned func()) error {
-	if m.databases.found = nil; m.config.Checkpoint {
+func (f *freeze) findDatabases(ctx context.Context, scanned func()) error {
+	if f.databases.found = nil; f.config.Checkpoint {
 		return nil
 	}
-	for i, p := range m.processes {
-		if err := m.findMailLogs(i, scanned); err != nil {
+	for i, p := range f.processes {
+		if err := f.findMailLogs(i, scanned); err != nil {
 			return err
 		}
-		state := &m.image.Processes[i]
-		owner, mappings := m.mappingsOf(m.image, p, state)
-		if _, vfs := m.databases.sqliteOf(owner, mappings); vfs == nil && !hasHeader(m.image, state) {
+		state := &f.image.Processes[i]
+		owner, mappings := f.mappingsOf(f.image, p, state)
+		if _, vfs := f.databases.sqliteOf(owner, mappings); vfs == nil && !hasHeader(f.image, state) {
 			continue
 		}
 		scanned()
-		files, described := regularFiles(m.image, state)
-		if err := m.explain(ctx, owner, mappings, state.Threads, files); err != nil {
+		files, described := regularFiles(f.image, state)
+		if err := f.explain(ctx, owner, mappings, state.Threads, files); err != nil {
 			return fmt.Errorf("searching process %d for SQLite databases: %w", p.PID, err)
 		}
-		for j, f := range files {
-			if err := m.noteDatabase(i, f, described[j]); err != nil {
+		for j, db := range files {
+			if err := f.noteDatabase(i, db, described[j]); err != nil {
 				return err
 			}
 		}
 	}
-	return m.blocked()
+	return f.blocked()
 }
 
 func (m *Migration) explain(ctx context.Context, p *tracee.Process, mappings []image.Mapping, threads []image.Thread, files []sqlite.File) error {
@@ -168,33 +168,33 @@ func (m *Migration) explain(ctx context.Context, p *tracee.Process, mappings []i
 }
 
 // noteDatabase leaves it to the destination to refuse a problem, because the numbers may stay the same on shared storage.
-func (m *Migration) noteDatabase(process int, f sqlite.File, described *image.File) error {
-	copied := described.Carried || m.dump.Borrowed != nil && m.dump.Borrowed(f.Path)
+func (f *freeze) noteDatabase(process int, db sqlite.File, described *image.File) error {
+	copied := described.Carried || f.dump.Borrowed != nil && f.dump.Borrowed(db.Path)
 	switch {
-	case f.Record == 0 && (f.Problem == "" || !f.Written):
-	case !m.dump.Rekeys:
-		if copied && f.Written {
-			file.RefuseSQLite(m.dump.Findings, m.dump.Consent, f.Path, file.ProblemRelease)
+	case db.Record == 0 && (db.Problem == "" || !db.Written):
+	case !f.dump.Rekeys:
+		if copied && db.Written {
+			file.RefuseSQLite(f.dump.Findings, f.dump.Consent, db.Path, file.ProblemRelease)
 		}
-	case f.Problem != "" && f.Problem != sqlite.ProblemForeign && m.final.try < longerTries && (copied || !fhs.IsLocal(described.Identity.FSType)):
-		return fmt.Errorf("%w: the SQLite database %s is busy", errTryLonger, f.Path)
+	case db.Problem != "" && db.Problem != sqlite.ProblemForeign && f.try < longerTries && (copied || !fhs.IsLocal(described.Identity.FSType)):
+		return fmt.Errorf("%w: the SQLite database %s is busy", errTryLonger, db.Path)
 	default:
-		m.databases.found = append(m.databases.found, wire.Database{
-			Process: process, FD: f.FDs[0], Path: []byte(f.Path), Device: f.Device, Inode: f.Inode, Record: f.Record, Problem: f.Problem,
+		f.databases.found = append(f.databases.found, wire.Database{
+			Process: process, FD: db.FDs[0], Path: []byte(db.Path), Device: db.Device, Inode: db.Inode, Record: db.Record, Problem: db.Problem,
 		})
 	}
 	return nil
 }
 
-func (m *Migration) sendDatabases(ctx context.Context) error {
-	if len(m.databases.found) == 0 {
+func (f *freeze) sendDatabases(ctx context.Context) error {
+	if len(f.databases.found) == 0 {
 		return nil
 	}
-	payload, err := wire.EncodeDatabases(m.databases.found)
+	payload, err := wire.EncodeDatabases(f.databases.found)
 	if err != nil {
 		return err
 	}
-	return m.stream.sender.Message(ctx, wire.KindDatabases, payload)
+	return f.stream.sender.Message(ctx, wire.KindDatabases, payload)
 }
 
 // pagesOf returns the pages that the destination edits in a process.

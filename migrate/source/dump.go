@@ -14,17 +14,17 @@ import (
 )
 
 // takeImage reads the state of the stopped tree, except for memory and socket queues.
-func (m *Migration) takeImage(ctx context.Context) error {
-	if err := m.checkOutsiders(ctx, 0); err != nil {
+func (f *freeze) takeImage(ctx context.Context) error {
+	if err := f.checkOutsiders(ctx, 0); err != nil {
 		return err
 	}
 	var err error
-	if m.image, err = m.tree.readImage(ctx); err != nil {
-		return errors.Join(m.blocked(), err)
+	if f.image, err = f.tree.readImage(ctx); err != nil {
+		return errors.Join(f.blocked(), err)
 	}
-	m.image.Addresses = m.config.Addresses
-	file.CheckLockFiles(m.dump, m.image)
-	return m.blocked()
+	f.image.Addresses = f.config.Addresses
+	file.CheckLockFiles(f.dump, f.image)
+	return f.blocked()
 }
 
 // readImage dumps a tree after stopForDump.

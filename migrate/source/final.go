@@ -1,6 +1,7 @@
 package source
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,71 +17,94 @@ import (
 	"github.com/pagurus-project/pagurus/pageserver"
 )
 
-// sendFinal sends the final round and the state. It returns when the state was sent, and how long the pages took.
-// Where it can, it sends the state first, so that the destination restores while the pages are transferred.
-func (m *Migration) sendFinal(ctx context.Context, s *precopy.Survey, n uint32, found time.Time) (sent time.Time, sending time.Duration, err error) {
-	m.memory.Frozen = true
-	if err := m.sendDatabases(ctx); err != nil {
-		return sent, 0, err
-	}
-	ahead := m.stream.base != nil && !m.verifies() && m.server == nil && m.storage.mirror == nil &&
-		!slices.ContainsFunc(m.image.Files, func(f image.File) bool { return f.Inotify != nil }) // events keep arriving
-	if err = m.sendLayout(ctx, s, true); err == nil && ahead {
-		err = m.sendState(ctx, wire.KindStateAhead)
-		sent = time.Now()
-	}
-	if err == nil {
-		sending, err = m.sendFinalPages(ctx, s, n, found)
-	}
-	if err != nil {
-		return sent, 0, err
-	}
-	if ahead {
-		return sent, sending, m.stream.sender.Message(ctx, wire.KindPagesEnd, nil)
-	}
-	if err = m.sendMissing(ctx); err == nil {
-		err = m.sendState(ctx, wire.KindState)
-	}
-	return time.Now(), sending, err
-}
-
-// sendFinalPages sends the pages of the final round and returns how long that took.
-func (m *Migration) sendFinalPages(ctx context.Context, s *precopy.Survey, n uint32, found time.Time) (time.Duration, error) {
-	stats, err := m.sendPages(ctx, s, n, true)
-	if err != nil {
-		return 0, err
-	}
-	if len(stats.Missing) > 0 && mirror.Owns(stats.Missing[0].Space) {
-		return 0, errors.New("another process renamed or removed a carried file during the freeze; stop that process and try again")
-	}
-	if len(stats.Missing) > 0 { // nothing is unmapped any more
-		return 0, fmt.Errorf("cannot read %d memory pages, starting at page %#x; check that proc_mem.force_override= on the kernel command line does not restrict /proc/PID/mem", stats.MissingPages, stats.Missing[0].First)
-	}
-	m.gauges.mu.Lock()
-	m.noteRoundLocked(stats, time.Since(found), true)
-	m.gauges.mu.Unlock()
-	return stats.Duration, nil
-}
-
-func (m *Migration) sendState(ctx context.Context, message uint8) error {
-	if err := anon.NoteEvents(m.dump); err != nil {
+// sendFinal sends the final round and the state. Where it can, the state precedes the memory, so
+// that the destination restores descriptors while those pages are transferred.
+func (f *freeze) sendFinal(ctx context.Context, s *precopy.Survey) error {
+	f.memory.Frozen = true
+	if err := f.sendDatabases(ctx); err != nil {
 		return err
 	}
-	if err := m.finishWorkload(ctx); err != nil {
+	if err := f.sendLayout(ctx, s, true); err != nil {
 		return err
 	}
-	state, err := m.stream.encodeImage(m.image.Renumbered(ns.Own(m.dump)), m.config.Options.Verify)
+	overlaps := f.overlaps()
+	if overlaps {
+		if err := f.sendFilePages(ctx, s); err != nil {
+			return err
+		}
+		if err := f.sendState(ctx, wire.KindStateOverlapped); err != nil {
+			return err
+		}
+	}
+	stats, err := f.sendPages(ctx, s, f.round, true)
+	if err := cmp.Or(err, f.noteSent(stats)); err != nil {
+		return err
+	}
+	f.gauges.mu.Lock()
+	f.noteRoundLocked(stats, time.Since(f.surveyed), true)
+	f.gauges.mu.Unlock()
+	if overlaps {
+		return f.stream.sender.Message(ctx, wire.KindPagesEnd, nil)
+	}
+	if err := f.sendMissing(ctx); err != nil {
+		return err
+	}
+	return f.sendState(ctx, wire.KindState)
+}
+
+// overlaps is the rule for that. Checksums, post-copy and rings need the memory first, and inotify events keep arriving.
+func (f *freeze) overlaps() bool {
+	return f.stream.features.overlaps && !f.verifies() && f.server == nil &&
+		!slices.ContainsFunc(f.image.Files, func(file image.File) bool { return file.Inotify != nil || file.Ring != nil })
+}
+
+// sendFilePages sends the pages that a descriptor can refer to, and takes them out of the survey.
+func (f *freeze) sendFilePages(ctx context.Context, s *precopy.Survey) error {
+	isFile := make(map[pageserver.SpaceID]bool)
+	for _, o := range f.image.Objects {
+		isFile[pageserver.SpaceID(o.Space)] = o.Kind != image.ObjectSharedAnonymous && o.Kind != image.ObjectSegment
+	}
+	ofFile := func(r pageserver.Run) bool { return isFile[r.Space] || mirror.Owns(r.Space) }
+	if !slices.ContainsFunc(s.Runs, ofFile) && !slices.ContainsFunc(s.Drops, ofFile) {
+		return nil
+	}
+	ofMemory := func(r pageserver.Run) bool { return !ofFile(r) }
+	files := precopy.Survey{Runs: slices.DeleteFunc(slices.Clone(s.Runs), ofMemory), Drops: slices.DeleteFunc(slices.Clone(s.Drops), ofMemory)}
+	s.Runs, s.Drops = slices.DeleteFunc(s.Runs, ofFile), slices.DeleteFunc(s.Drops, ofFile)
+	stats, err := f.stream.sendPart(ctx, pageserver.RoundSpec{Runs: slices.Values(files.Runs), Drops: slices.Values(files.Drops), Urgent: true, Small: files.Pages() <= smallPages})
+	return cmp.Or(err, f.noteSent(stats))
+}
+
+// noteSent fails if some pages could not be read. Nothing is unmapped in the freeze.
+func (f *freeze) noteSent(stats pageserver.RoundStats) error {
+	switch f.sending += stats.Duration; {
+	case len(stats.Missing) == 0:
+		return nil
+	case mirror.Owns(stats.Missing[0].Space):
+		return errors.New("another process renamed or removed a carried file during the freeze; stop that process and try again")
+	}
+	return fmt.Errorf("cannot read %d memory pages, starting at page %#x; check that proc_mem.force_override= on the kernel command line does not restrict /proc/PID/mem", stats.MissingPages, stats.Missing[0].First)
+}
+
+func (f *freeze) sendState(ctx context.Context, message uint8) error {
+	if err := anon.NoteEvents(f.dump); err != nil {
+		return err
+	}
+	if err := f.finishWorkload(ctx); err != nil {
+		return err
+	}
+	state, err := f.stream.encodeImage(f.image.Renumbered(ns.Own(f.dump)), f.config.Options.Verify)
 	if err != nil {
 		return fmt.Errorf("encoding the image: %w", err)
 	}
-	if m.verifies() {
-		if m.final.sums == nil {
-			if m.final.sums, err = m.checksums(ctx); err != nil {
+	if f.verifies() {
+		if f.sums == nil {
+			if f.sums, err = f.checksums(ctx); err != nil {
 				return fmt.Errorf("computing memory checksums: %w", err)
 			}
-			m.final.sums.Repair = m.mayHaveMissed()
+			f.sums.Repair = f.mayHaveMissed()
 		}
-		state.Verify = m.final.sums
+		state.Verify = f.sums
 	}
 	payload, err := state.Encode()
 	if err != nil {
@@ -90,5 +114,7 @@ func (m *Migration) sendState(ctx context.Context, message uint8) error {
 		return fmt.Errorf("the tree's kernel state, which includes the data queued in its sockets and pipes, is %d MiB, and the limit is %d MiB; "+
 			"try again when its readers have caught up, and without --verify", len(payload)>>20, pageserver.MaxMessageBytes>>20)
 	}
-	return m.stream.sender.Message(ctx, message, payload)
+	err = f.stream.sender.Message(ctx, message, payload)
+	f.sent = time.Now()
+	return err
 }

@@ -30,212 +30,231 @@ const (
 	slowestBytes = 64 << 20
 )
 
-// finalRound is the state of the freeze.
-type finalRound struct {
-	try     int           // counted from 1
-	last    bool          // the freeze will not be tried again
-	frozen  time.Time     // when the first thread was stopped; zero if none was
-	dump    time.Duration // from then until the image was complete
-	still   bool          // all threads are stopped
-	sums    *wire.Verify  // checksums of the frozen memory; nil until computed
-	repairs int           // how often pages were retransmitted
+// downtime is the state of a freeze that Resume needs.
+type downtime struct {
+	began time.Time // when the first thread was stopped; zero if none was
+	still bool      // all threads are stopped
 }
 
-// freeze runs the final round, numbered n, and returns when the destination is prepared.
-func (m *Migration) freeze(ctx context.Context, heard *replies, events Events, n uint32) (err error) {
+// A freeze is one attempt at the switch-over. Its state ends with it.
+type freeze struct {
+	*Migration
+	heard  *replies
+	events Events
+	try    int    // counted from 1
+	round  uint32 // the number of the final round, and then of each repair
+
+	stopped, dumped, surveyed, sent time.Time     // when each step ended
+	sending                         time.Duration // of the pages
+
+	sums    *wire.Verify // checksums of the frozen memory; nil until computed
+	repairs int          // how often pages were retransmitted
+}
+
+// run returns when the destination is prepared.
+func (f *freeze) run(ctx context.Context) (err error) {
 	defer freezer.KeepQuiet(quietAtMost)()
-
-	// 1. Do all that is possible while the tree runs.
-	if err := m.checkOutsiders(ctx, outsiderTimeout); err != nil {
+	f.dump.Last = f.try >= tries
+	if err := f.prepare(ctx); err != nil {
 		return err
 	}
-	anon.NoteWatches(m.dump, m.pids())
-	if err := m.meet(ctx, StageConverged); err != nil {
-		return err
-	}
-	if err := m.network.SettleConnections(ctx); err != nil {
-		return err
-	}
-	if err := m.planFreeze(); err != nil {
-		return err
-	}
-	m.tree.throttle.lift()
-	if err := m.prepareDump(ctx); err != nil {
-		return errors.Join(m.checkTree(), err)
-	}
-	if err := m.meet(ctx, StageReady); err != nil {
-		return err
-	}
-
-	// 2. Stop all threads and begin to hold packets. Downtime starts here.
-	m.noteEstimate()
-	m.final.frozen = time.Now()
+	f.noteEstimate()
+	f.downtime.began = time.Now()
 	defer trace.StartRegion(ctx, "freeze").End()
-	ctx, cancel := m.withinLimit(ctx, m.final.frozen)
+	ctx, cancel := f.withinLimit(ctx, f.downtime.began)
 	defer cancel()
 	defer func() {
 		if errors.Is(context.Cause(ctx), ErrDowntime) {
-			err = m.overLimit("the switch-over", time.Since(m.final.frozen))
+			err = f.overLimit("the switch-over", time.Since(f.downtime.began))
 		}
 	}()
-	m.mayAsk(ctx, heard)
-	if err := m.tree.stopForDump(ctx); err != nil {
-		return errors.Join(m.checkTree(), err)
-	}
-	m.final.still = true
-	events.Frozen()
-	if young, err := m.carryYoung(); err != nil {
+	if err := f.stop(ctx); err != nil {
 		return err
-	} else if young && !m.final.last {
+	}
+	if err := f.dumpState(ctx); err != nil {
+		return err
+	}
+	return f.transfer(ctx)
+}
+
+// prepare does all that is possible while the tree runs.
+func (f *freeze) prepare(ctx context.Context) error {
+	if err := f.checkOutsiders(ctx, outsiderTimeout); err != nil {
+		return err
+	}
+	anon.NoteWatches(f.dump, f.pids())
+	if err := f.meet(ctx, Meeting{f.try, StageConverged}); err != nil {
+		return err
+	}
+	if err := f.network.SettleConnections(ctx); err != nil {
+		return err
+	}
+	if err := f.planFreeze(); err != nil {
+		return err
+	}
+	f.tree.throttle.lift()
+	if err := f.prepareDump(ctx); err != nil {
+		return errors.Join(f.checkTree(), err)
+	}
+	return f.meet(ctx, Meeting{f.try, StageReady})
+}
+
+// stop stops all threads and begins to hold packets.
+func (f *freeze) stop(ctx context.Context) error {
+	f.mayAsk(ctx, f.heard)
+	if err := f.tree.stopForDump(ctx); err != nil {
+		return errors.Join(f.checkTree(), err)
+	}
+	f.downtime.still = true
+	f.events.Frozen()
+	if young, err := f.carryYoung(); err != nil {
+		return err
+	} else if young && !f.dump.Last {
 		return fmt.Errorf("%w: a new process has a large amount of memory that is not pre-copied yet", kind.ErrTryAgain)
 	}
-	if err := m.meet(ctx, StageStopped); err != nil {
+	if err := f.meet(ctx, Meeting{f.try, StageStopped}); err != nil {
 		return err
 	}
-	if err := m.network.BeginHold(ctx); err != nil {
+	if err := f.network.BeginHold(ctx); err != nil {
 		return err
 	}
-	if err := m.checkTree(); err != nil {
-		return err
-	}
-	stopped := time.Now()
+	return f.checkTree()
+}
 
-	// 3. Take the image. Unless the tree is proven, only ptrace holds the threads, so they can run injected calls.
-	scanned := m.scanAhead(ctx)
+// dumpState takes the image. Unless the tree is proven, only ptrace holds the threads at first, so they can run injected calls.
+func (f *freeze) dumpState(ctx context.Context) error {
+	f.stopped = time.Now()
+	scanned := f.scanAhead(ctx)
 	defer scanned()
-	flushed := m.flushAhead(ctx)
-	if err := m.takeImage(ctx); err != nil {
+	flushed := f.flushAhead(ctx)
+	if err := f.takeImage(ctx); err != nil {
 		return err
 	}
-	if err := m.findDatabases(ctx, scanned); err != nil {
+	if err := f.findDatabases(ctx, scanned); err != nil {
 		return err
 	}
-	if m.server != nil { // post-copy reads the registers and memory of stopped threads
-		if err := m.tree.seizeAll(ctx); err != nil {
+	if f.server != nil { // post-copy reads the registers and memory of stopped threads
+		if err := f.tree.seizeAll(ctx); err != nil {
 			return err
 		}
 	}
-	if err := m.tree.mustNotReturn(); err != nil {
+	if err := f.tree.mustNotReturn(); err != nil {
 		return err
 	}
-	if err := m.network.MustBeSettled(m.image); err != nil {
+	if err := f.network.MustBeSettled(f.image); err != nil {
 		return err
 	}
-	if err := m.network.BeginStaying(); err != nil {
+	if err := f.network.BeginStaying(); err != nil {
 		return err
 	}
-	if err := m.tree.releaseLocks(ctx); err != nil {
+	if err := f.tree.releaseLocks(ctx); err != nil {
 		return err
 	}
 
-	// 4. Freeze the cgroup, so that the tree stays frozen if the agent dies. Only
+	// Freeze the cgroup, so that the tree stays frozen if the agent dies. Only
 	// then may its sockets be put into repair mode.
 	brief, cancelBrief := context.WithTimeout(ctx, standTimeout)
 	defer cancelBrief()
-	if err := m.tree.group.Freeze(brief); err != nil {
+	if err := f.tree.group.Freeze(brief); err != nil {
 		return err
 	}
 	if err := flushed(brief); err != nil {
 		return err
 	}
-	if err := m.dumpConnections(brief); err != nil {
+	if err := f.dumpConnections(brief); err != nil {
 		return err
 	}
-	if err := m.meet(ctx, StageDumped); err != nil {
+	if err := f.meet(ctx, Meeting{f.try, StageDumped}); err != nil {
 		return err
 	}
-	dumped := time.Now()
-	m.final.dump = dumped.Sub(m.final.frozen)
+	f.dumped = time.Now()
+	return nil
+}
 
-	// 5. Find the last dirty pages.
-	scanned()
-	s, err := m.surveyFrozen(ctx, n)
+// transfer sends the last dirty pages and the image, and retransmits pages that dirty tracking missed.
+func (f *freeze) transfer(ctx context.Context) error {
+	s, err := f.surveyFrozen(ctx)
 	if err != nil {
 		return err
 	}
-	found := time.Now()
-	m.spent(migrate.PhaseStop, stopped.Sub(m.final.frozen)+found.Sub(dumped))
-	m.spent(migrate.PhaseDump, dumped.Sub(stopped))
+	f.surveyed = time.Now()
+	f.spent(migrate.PhaseStop, f.stopped.Sub(f.downtime.began)+f.surveyed.Sub(f.dumped))
+	f.spent(migrate.PhaseDump, f.dumped.Sub(f.stopped))
 
-	// 6. Send them and the image.
-	patient, cancelPatient := m.patient(ctx, s)
+	patient, cancelPatient := f.patient(ctx, s)
 	defer cancelPatient()
-	sent, sending, err := m.sendFinal(patient, s, n, found)
-	if err != nil {
+	if err := f.sendFinal(patient, s); err != nil {
 		return err
 	}
-	if err := errors.Join(m.planStaleCopies(), m.planPostCopy()); err != nil {
+	if err := errors.Join(f.planStaleCopies(), f.planPostCopy()); err != nil {
 		return err
 	}
-
-	// 7. Wait for the destination, and retransmit pages that dirty tracking missed.
-	if !m.verifies() { // a ptrace stop can write to the rseq area
-		if err := m.tree.stopLeaders(ctx); err != nil {
+	if !f.verifies() { // a ptrace stop can write to the rseq area
+		if err := f.tree.stopLeaders(ctx); err != nil {
 			return err
 		}
 	}
-	reply, err := heard.await(patient, wire.Prepared, 0, wire.Differs)
-	for ; err == nil && reply.Kind == wire.Differs; n++ {
-		patient, cancel := m.patient(ctx, s)
-		if err = m.sendAgain(patient, n+1, reply.Runs); err == nil {
-			sent = time.Now()
-			reply, err = heard.await(patient, wire.Prepared, 0, wire.Differs)
+	reply, err := f.heard.await(patient, wire.Prepared, 0, wire.Differs)
+	for err == nil && reply.Kind == wire.Differs {
+		patient, cancel := f.patient(ctx, s)
+		if err = f.sendAgain(patient, reply.Runs); err == nil {
+			reply, err = f.heard.await(patient, wire.Prepared, 0, wire.Differs)
 		}
 		cancel()
 	}
 	if err == nil {
-		err = errors.Join(m.tree.stopLeaders(ctx), m.planForward(ctx, reply.Addresses))
+		err = errors.Join(f.tree.stopLeaders(ctx), f.planForward(ctx, reply.Addresses))
 	}
 	if err != nil {
 		return err
 	}
-	m.recordDowntime(reply, found, sent, sending)
+	f.recordDowntime(reply)
 	freezer.KeepQuiet(quietAfter)
 	return nil
 }
 
 // prepareDump does the slow parts of the dump that do not need a stopped tree.
-func (m *Migration) prepareDump(ctx context.Context) error {
-	if err := m.flush(ctx, 10*time.Second); err != nil {
+func (f *freeze) prepareDump(ctx context.Context) error {
+	if err := f.flush(ctx, 10*time.Second); err != nil {
 		return err
 	}
-	if err := task.NoteIDs(ctx, m.dump, m.pids()); err != nil {
+	if err := task.NoteIDs(ctx, f.dump, f.pids()); err != nil {
 		return err
 	}
-	if m.tree.hasBaselines() {
-		task.ReserveRegisters(m.dump)
-		for _, p := range m.processes {
+	if f.tree.hasBaselines() {
+		task.ReserveRegisters(f.dump)
+		for _, p := range f.processes {
 			p.PrepareStop()
 		}
 	}
-	if err := mm.RefreshSpaces(m.dump, m.pids()); err != nil {
+	if err := mm.RefreshSpaces(f.dump, f.pids()); err != nil {
 		return err
 	}
-	if err := m.tree.awaitEnded(ctx); err != nil {
+	if err := f.tree.awaitEnded(ctx); err != nil {
 		return err
 	}
-	return task.NoteWaits(m.dump, m.pids())
+	return task.NoteWaits(f.dump, f.pids())
 }
 
 // recordDowntime records the source's share of the downtime.
-func (m *Migration) recordDowntime(reply wire.Reply, found, sent time.Time, sending time.Duration) {
+func (f *freeze) recordDowntime(reply wire.Reply) {
 	// What was in the buffers of the network still had to cross when we had sent it
 	// all: when the state had arrived is reckoned back from what the destination says
 	// it took since, so that no two clocks are compared.
-	arrived := time.Now().Add(-time.Duration(max(reply.Took, 0)) - m.stream.trip/2)
-	if arrived.Before(sent) {
-		arrived = sent
+	arrived := time.Now().Add(-time.Duration(max(reply.Took, 0)) - f.stream.trip/2)
+	if arrived.Before(f.sent) {
+		arrived = f.sent
 	}
-	m.spent(migrate.PhaseTransfer, arrived.Sub(found))
-	m.gauges.mu.Lock()
-	m.gauges.measured.Downtime = arrived.Sub(m.final.frozen)
-	if !m.config.Checkpoint {
-		m.gauges.measured.PhasesMS[migrate.KeyProven] = float64(m.tree.provenCount)
-		m.gauges.measured.PhasesMS[migrate.KeyDumped] = float64(len(m.processes) - m.tree.provenCount)
+	f.spent(migrate.PhaseTransfer, arrived.Sub(f.surveyed))
+	f.gauges.mu.Lock()
+	f.gauges.measured.Downtime = arrived.Sub(f.downtime.began)
+	if !f.config.Checkpoint {
+		f.gauges.measured.PhasesMS[migrate.KeyProven] = float64(f.tree.provenCount)
+		f.gauges.measured.PhasesMS[migrate.KeyDumped] = float64(len(f.processes) - f.tree.provenCount)
 	}
-	m.gauges.mu.Unlock()
-	if !m.verifies() {
-		m.host.learn(time.Since(m.final.frozen) - sending)
+	f.gauges.mu.Unlock()
+	if !f.verifies() {
+		f.host.learn(time.Since(f.downtime.began) - f.sending)
 	}
 }
 
@@ -257,53 +276,53 @@ const quietAfter = 300 * time.Millisecond
 const decisionTakes = 10 * time.Millisecond
 
 // planFreeze notes that the process is about to stand still.
-func (m *Migration) planFreeze() error {
+func (f *freeze) planFreeze() error {
 	var err error
-	if m.plan.FrozenAt, err = bootClock(); err != nil {
+	if f.plan.FrozenAt, err = bootClock(); err != nil {
 		return err
 	}
-	return m.save()
+	return f.save()
 }
 
 // patient ends when the rest takes too long.
-func (m *Migration) patient(ctx context.Context, s *precopy.Survey) (context.Context, context.CancelFunc) {
-	return context.WithTimeoutCause(ctx, m.patience(s), errors.New("timed out waiting for the destination to finish the final round"))
+func (f *freeze) patient(ctx context.Context, s *precopy.Survey) (context.Context, context.CancelFunc) {
+	return context.WithTimeoutCause(ctx, f.patience(s), errors.New("timed out waiting for the destination to finish the final round"))
 }
 
 // patience is how long the rest may take.
-func (m *Migration) patience(s *precopy.Survey) time.Duration {
-	m.gauges.mu.Lock()
-	speed := m.gauges.pace.Speed
-	m.gauges.mu.Unlock()
-	allowed := silenceTimeout + silenceFactor*m.final.dump
+func (f *freeze) patience(s *precopy.Survey) time.Duration {
+	f.gauges.mu.Lock()
+	speed := f.gauges.pace.Speed
+	f.gauges.mu.Unlock()
+	allowed := silenceTimeout + silenceFactor*f.dumped.Sub(f.downtime.began)
 	if speed > 0 {
 		allowed += silenceFactor * time.Duration(float64(s.Pages()*image.PageSize)/speed*float64(time.Second))
 	}
-	if m.verifies() {
-		private, shared := m.memory.SentBytes()
+	if f.verifies() {
+		private, shared := f.memory.SentBytes()
 		allowed += time.Duration((private+shared)/slowestBytes) * time.Second
 	}
 	return allowed
 }
 
 // surveyFrozen looks for the last time. The layout is what the image says.
-func (m *Migration) surveyFrozen(ctx context.Context, n uint32) (*precopy.Survey, error) {
-	layout := m.image.Layout(int(n))
-	m.noteSuspects()
-	if err := m.memory.Collect(ctx, m.processes, layout, true); err != nil {
+func (f *freeze) surveyFrozen(ctx context.Context) (*precopy.Survey, error) {
+	layout := f.image.Layout(int(f.round))
+	f.noteSuspects()
+	if err := f.memory.Collect(ctx, f.processes, layout, true); err != nil {
 		return nil, err
 	}
-	if err := m.memory.AddPinned(m.processes, func(pid int) []image.AddressRange { return uring.Pinned(m.dump, pid) }); err != nil {
+	if err := f.memory.AddPinned(f.processes, func(pid int) []image.AddressRange { return uring.Pinned(f.dump, pid) }); err != nil {
 		return nil, err
 	}
-	s, err := m.survey(ctx, layout, true)
+	s, err := f.survey(ctx, layout, true)
 	if err != nil {
 		return nil, err
 	}
-	if err := m.scheduleFinal(s); err != nil {
+	if err := f.scheduleFinal(s); err != nil {
 		return nil, err
 	}
-	return s, m.memory.RecordGuards(m.processes, m.image)
+	return s, f.memory.RecordGuards(f.processes, f.image)
 }
 
 // unfreeze lets the process go on after a freeze that is to be tried again.
@@ -321,8 +340,8 @@ func (m *Migration) unfreeze(ctx context.Context) error {
 		return err
 	}
 	m.lose("file locks lost: ", taken...)
-	frozen := m.final.frozen
-	m.final.frozen, m.final.still, m.final.sums = time.Time{}, false, nil
+	frozen := m.downtime.began
+	m.downtime = downtime{}
 	m.plan = settled(m.plan)
 	if err := m.save(); err != nil {
 		return err

@@ -83,12 +83,12 @@ func (g *Group) processes() (members []int, err error) {
 }
 
 // meet waits for the other containers of the group, if there is one.
-func (m *Migration) meet(ctx context.Context, stage Stage) error {
+func (m *Migration) meet(ctx context.Context, at Meeting) error {
 	if m.group() == nil {
 		return nil
 	}
-	retry, err := m.host.config.Managed.Meet(ctx, Meeting{m.final.try, stage})
-	if err == nil && retry && stage != StageRetry {
+	retry, err := m.host.config.Managed.Meet(ctx, at)
+	if err == nil && retry && at.Stage != StageRetry {
 		return fmt.Errorf("%w: another container of the group is not ready", errTryLonger)
 	}
 	return err
@@ -105,7 +105,7 @@ func (m *Migration) meetSeeded(ctx context.Context, round uint32, done bool) err
 		stages = after
 	}
 	for _, stage := range stages {
-		if err := m.meet(ctx, stage); err != nil {
+		if err := m.meet(ctx, Meeting{Stage: stage}); err != nil {
 			return err
 		}
 	}

@@ -73,19 +73,3 @@ func (m *Migration) forwardSoon() {
 	}
 	m.network.ForwardSoon(ctx)
 }
-
-// askListeners finds out which unaccepted connections the destination can take over.
-func (m *Migration) askListeners(ctx context.Context, heard *replies) error {
-	if m.plan.Checkpoint || !m.network.HoldsPackets() {
-		return nil
-	}
-	if err := m.stream.sender.Message(ctx, wire.KindBarrier, wire.EncodeBarrier(wire.AskListeners)); err != nil {
-		return err
-	}
-	reply, err := heard.await(ctx, wire.Placed, wire.AskListeners)
-	if err != nil {
-		return err
-	}
-	m.network.NoQueues, m.network.MovesHalfOpen = reply.NoQueues, reply.HalfOpen && m.network.Deferred != nil
-	return nil
-}

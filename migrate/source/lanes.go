@@ -19,30 +19,22 @@ const (
 )
 
 // openLanes opens further page connections before the layout of the first large round, if both agents have them.
-func (m *Migration) openLanes(ctx context.Context, heard *replies, s *precopy.Survey) error {
+func (m *Migration) openLanes(ctx context.Context, s *precopy.Survey) {
 	conn, can := m.stream.conn.(wire.LaneConn)
-	if !can || m.stream.askedLanes || s.Pages() < lanePages || m.config.Options.BandwidthBytes != 0 || m.memory.Deltas != nil {
-		return nil
+	n := min(m.stream.features.Lanes, runtime.GOMAXPROCS(0), wire.MaxLanes)
+	if !can || n < 2 || m.stream.triedLanes || s.Pages() < lanePages || m.config.Options.BandwidthBytes != 0 || m.memory.Deltas != nil {
+		return
 	}
-	m.stream.askedLanes = true
-	if err := m.stream.sender.Message(ctx, wire.KindBarrier, wire.EncodeBarrier(wire.AskLanes)); err != nil {
-		return err
-	}
-	reply, err := heard.await(ctx, wire.Placed, wire.AskLanes)
-	n := min(reply.Lanes, runtime.GOMAXPROCS(0), wire.MaxLanes)
-	if err != nil || n < 2 {
-		return err
-	}
+	m.stream.triedLanes = true
 	lanes, err := conn.Lanes(ctx, n)
 	if err != nil {
-		return nil //nolint:nilerr // one connection does it, too
+		return // one connection does it, too
 	}
 	for _, lane := range lanes {
 		go func() { _, _ = io.Copy(io.Discard, lane) }() // it takes the acknowledgements, until the stream is closed
 	}
 	m.stream.laneCount = n
 	m.stream.lanes.Store(pageserver.NewLaneSenders(lanes, m.memory, m.stream.codec))
-	return nil
 }
 
 // sendRound sends a round's pages on the lanes if it is large. The last one stays on the stream, behind its state.

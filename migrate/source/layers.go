@@ -37,10 +37,7 @@ func (m *Migration) startLayers(ctx context.Context, heard *replies) (mirror.Lay
 	if err != nil {
 		return layers, err
 	}
-	if err := m.stream.sender.Message(ctx, wire.KindBarrier, wire.EncodeBarrier(wire.AskLayers)); err != nil {
-		return layers, err
-	}
-	if reply, err := heard.await(ctx, wire.Placed, wire.AskLayers); err != nil || reply.Layers {
+	if reply, err := m.stream.barrier(ctx, heard, wire.AskLayers); err != nil || reply.Layers {
 		return layers, err
 	}
 	m.storage.legacy = mirror.NewLegacySender(mirror.SenderConfig{Layers: layers, Writes: m.trackWrites(), Names: dirwatch.New()}, m.workload().Layers)

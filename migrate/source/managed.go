@@ -170,7 +170,7 @@ func (m *Migration) checkOutsiders(ctx context.Context, timeout time.Duration) e
 			continue
 		}
 		stat, _ := procfs.Process{PID: others[0]}.Stat() // it may have exited
-		if timeout == 0 && !m.final.last {
+		if timeout == 0 && !m.dump.Last {
 			return fmt.Errorf("%w: process %d (%s) has entered %s", kind.ErrTryAgain, others[0], stat.Command, m.workload().Name)
 		}
 		hint := "end that process, such as an exec session, and try again"

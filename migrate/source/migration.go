@@ -96,7 +96,7 @@ type Migration struct {
 	network   traffic.Network
 	stream    stream
 	signals   signalForwarder
-	final     finalRound
+	downtime  downtime
 
 	converge convergence
 	suspects suspects

@@ -12,19 +12,19 @@ import (
 
 // scanAhead starts the last scan for dirty pages beside the dump, and returns a function that waits for it.
 // The scan is discarded if ptrace takes hold of the tree meanwhile, because a stop or an injected call can write to memory.
-func (m *Migration) scanAhead(ctx context.Context) (wait func()) {
-	m.memory.DiscardAhead()
-	if m.tree.proven == nil || m.dump.Verify || m.server != nil {
+func (f *freeze) scanAhead(ctx context.Context) (wait func()) {
+	f.memory.DiscardAhead()
+	if f.tree.proven == nil || f.dump.Verify || f.server != nil {
 		return func() {}
 	}
 	var scanning sync.WaitGroup
 	ctx, cancel := context.WithCancel(ctx)
-	processes, seizures := slices.Clone(m.processes), m.tree.seizures
-	scanning.Go(func() { m.memory.ScanAhead(ctx, processes) })
+	processes, seizures := slices.Clone(f.processes), f.tree.seizures
+	scanning.Go(func() { f.memory.ScanAhead(ctx, processes) })
 	return func() {
-		if m.tree.seizures != seizures {
+		if f.tree.seizures != seizures {
 			cancel()
-			defer m.memory.DiscardAhead()
+			defer f.memory.DiscardAhead()
 		}
 		scanning.Wait()
 		cancel()
@@ -32,9 +32,9 @@ func (m *Migration) scanAhead(ctx context.Context) (wait func()) {
 }
 
 // flushAhead starts to flush the tree's files on shared storage. The result waits for that, or flushes an unproven tree.
-func (m *Migration) flushAhead(ctx context.Context) (finish func(context.Context) error) {
-	pids := m.pids()
-	if m.tree.proven == nil {
+func (f *freeze) flushAhead(ctx context.Context) (finish func(context.Context) error) {
+	pids := f.pids()
+	if f.tree.proven == nil {
 		return func(ctx context.Context) error { return file.FlushShared(ctx, pids) }
 	}
 	done := make(chan error, 1)

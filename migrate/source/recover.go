@@ -48,7 +48,7 @@ func (h *Host) Recover(_ context.Context, plan Plan, save func(Plan) error) (*Mi
 			return nil, errors.Join(err, m.processes.Close())
 		}
 		_, err = os.Stat(plan.Group)
-		m.final.still = frozen || errors.Is(err, os.ErrNotExist)
+		m.downtime.still = frozen || errors.Is(err, os.ErrNotExist)
 	}
 	return m, nil
 }

@@ -133,7 +133,7 @@ func (r *replica) take(conn net.Conn, m pageserver.Message) error {
 		if int(n) == r.refuseAt {
 			return wire.WriteReply(conn, wire.Reply{Kind: wire.Failed, Reason: "no more room"})
 		}
-		if r.onRound != nil {
+		if r.onRound != nil && n < wire.AskFeatures {
 			r.onRound(n)
 		}
 		return wire.WriteReply(conn, wire.Reply{Kind: wire.Placed, Round: n})

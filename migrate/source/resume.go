@@ -78,7 +78,7 @@ func (m *Migration) resume(ctx context.Context) error {
 	// Nobody ends by himself as long as the tree stands still.
 	var killed bool
 	var killedInPart []error
-	if m.final.still {
+	if m.downtime.still {
 		killed, killedInPart = m.processes.Ended(), m.tree.endedInPart()
 	}
 	if err := m.tree.thaw(); err != nil {
@@ -110,7 +110,7 @@ func (m *Migration) resume(ctx context.Context) error {
 	default:
 		errs = append(errs, lockErr)
 	}
-	m.final.still = false
+	m.downtime.still = false
 	if frozenAt != 0 {
 		var err error
 		m.resumed.Downtime, err = m.stood(frozenAt)
@@ -131,8 +131,8 @@ func (m *Migration) resume(ctx context.Context) error {
 
 // stood is how long the process has stood still.
 func (m *Migration) stood(frozenAt int64) (time.Duration, error) {
-	if !m.final.frozen.IsZero() {
-		return time.Since(m.final.frozen), nil
+	if !m.downtime.began.IsZero() {
+		return time.Since(m.downtime.began), nil
 	}
 	now, err := bootClock()
 	return time.Duration(max(now-frozenAt, 0)), err

@@ -196,9 +196,7 @@ func (m *Migration) round(ctx context.Context, heard *replies, n uint32) error {
 	if err := m.blocked(); err != nil {
 		return err
 	}
-	if err := m.openLanes(ctx, heard, s); err != nil {
-		return err
-	}
+	m.openLanes(ctx, s)
 	start := time.Now()
 	if err := m.sendLayout(ctx, s, false); err != nil {
 		return err

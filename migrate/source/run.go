@@ -122,10 +122,10 @@ func (m *Migration) run(ctx context.Context, heard *replies, events Events, base
 	if err := m.startStorage(ctx, heard); err != nil {
 		return err
 	}
-	if err := cmp.Or(m.askCompares(ctx, heard), m.awaitServer(ctx)); err != nil {
+	if err := cmp.Or(m.negotiate(ctx, heard), m.awaitServer(ctx)); err != nil {
 		return err
 	}
-	if err := m.stream.sendBase(ctx, heard, base); err != nil {
+	if err := m.stream.sendBase(ctx, base); err != nil {
 		return err
 	}
 	n, err := m.awaitFreeze(ctx, heard, events)
@@ -134,9 +134,6 @@ func (m *Migration) run(ctx context.Context, heard *replies, events Events, base
 	}
 	for try := 1; ; try++ {
 		if err := m.network.PrepareStaying(); err != nil {
-			return err
-		}
-		if err := m.askListeners(ctx, heard); err != nil {
 			return err
 		}
 		if err := m.flush(ctx, flushPatience); err != nil { // what is left when it is time to freeze is little
@@ -156,13 +153,12 @@ func (m *Migration) run(ctx context.Context, heard *replies, events Events, base
 			return err
 		}
 		m.spent(migrate.PhasePrecopy, time.Since(start))
-		m.final.try, m.final.last = try, try >= tries
-		m.dump.Last = m.final.last
-		err = m.freeze(ctx, heard, events, n)
+		f := &freeze{Migration: m, heard: heard, events: events, try: try, round: n}
+		err = f.run(ctx)
 		if !errors.Is(err, kind.ErrTryAgain) || try >= tries && !errors.Is(err, errTryLonger) {
 			break
 		}
-		if err := m.meet(ctx, StageRetry); err != nil {
+		if err := m.meet(ctx, Meeting{try, StageRetry}); err != nil {
 			return err
 		}
 		err = m.unfreeze(ctx)

@@ -20,20 +20,25 @@ type stream struct {
 	ahead      pageserver.Counters // sent before the layout of the current round
 	trip       time.Duration       // round-trip time
 	paused     time.Duration       // for how long the last round yielded the CPU
-	compares   bool                // the destination knows wire.KindCompare
+	features   features
 	codec      pageserver.Codec
-	askedLanes bool
+	triedLanes bool
 	laneCount  int
 	lanes      atomic.Pointer[pageserver.LaneSenders]
 	base       *image.Base // that the destination holds too; may be nil
 }
 
-// awaitPlaced waits until all that was sent up to now, in round n at last, is in its place.
-func (s *stream) awaitPlaced(ctx context.Context, heard *replies, n uint32) error {
+// barrier waits until all that was sent is in its place. n is the number of a round, or a question.
+func (s *stream) barrier(ctx context.Context, heard *replies, n uint32) (wire.Reply, error) {
 	if err := s.sender.Message(ctx, wire.KindBarrier, wire.EncodeBarrier(n)); err != nil {
-		return err
+		return wire.Reply{}, err
 	}
-	_, err := heard.await(ctx, wire.Placed, n)
+	return heard.await(ctx, wire.Placed, n)
+}
+
+// awaitPlaced ends round n.
+func (s *stream) awaitPlaced(ctx context.Context, heard *replies, n uint32) error {
+	_, err := s.barrier(ctx, heard, n)
 	return err
 }
 
@@ -45,9 +50,15 @@ func (s *stream) numberRound() uint32 {
 
 // sendAhead transfers pages that count towards the next round.
 func (s *stream) sendAhead(ctx context.Context, runs []pageserver.Run) error {
-	stats, err := s.sender.Round(ctx, pageserver.RoundSpec{N: s.numberRound(), Runs: slices.Values(runs)})
+	_, err := s.sendPart(ctx, pageserver.RoundSpec{Runs: slices.Values(runs)})
+	return err
+}
+
+func (s *stream) sendPart(ctx context.Context, spec pageserver.RoundSpec) (pageserver.RoundStats, error) {
+	spec.N = s.numberRound()
+	stats, err := s.sender.Round(ctx, spec)
 	s.ahead.Pages += stats.Pages
 	s.ahead.Bytes += stats.Bytes
 	s.ahead.WireBytes += stats.WireBytes
-	return err
+	return stats, err
 }

@@ -23,50 +23,37 @@ func (m *Migration) mayHaveMissed() bool {
 	})
 }
 
-// askCompares finds out whether the destination can hash its memory while this host does, if much may have to be compared.
-func (m *Migration) askCompares(ctx context.Context, heard *replies) error {
-	if m.config.Checkpoint || !m.config.Options.Verify && !m.host.losesWrites {
-		return nil
-	}
-	if err := m.stream.sender.Message(ctx, wire.KindBarrier, wire.EncodeBarrier(wire.AskCompare)); err != nil {
-		return err
-	}
-	reply, err := heard.await(ctx, wire.Placed, wire.AskCompare)
-	m.stream.compares = reply.Compares
-	return err
-}
-
 // checksums sums the frozen memory that has to be compared.
-func (m *Migration) checksums(ctx context.Context) (*wire.Verify, error) {
-	v, err := m.memory.ToCompare(m.processes, m.image, m.config.Options.Verify)
+func (f *freeze) checksums(ctx context.Context) (*wire.Verify, error) {
+	v, err := f.memory.ToCompare(f.processes, f.image, f.config.Options.Verify)
 	if err != nil {
 		return nil, err
 	}
-	if m.stream.compares {
+	if f.stream.features.Compares {
 		runs, err := v.EncodeRuns()
 		if err == nil {
-			err = m.stream.sender.Message(ctx, wire.KindCompare, runs)
+			err = f.stream.sender.Message(ctx, wire.KindCompare, runs)
 		}
 		if err != nil {
 			return nil, err
 		}
 	}
-	return v, v.Sum(ctx, m.memory)
+	return v, v.Sum(ctx, f.memory)
 }
 
 // maxRepairs bounds how often pages are sent again: a reply names no more than so
 // many, and the process waits.
 const maxRepairs = 20
 
-// sendAgain sends pages that the destination does not have as they are, as a round
-// numbered n, and the state.
-func (m *Migration) sendAgain(ctx context.Context, n uint32, runs []wire.Run) error {
-	switch m.final.repairs++; {
-	case !m.mayHaveMissed() || len(runs) == 0:
+// sendAgain sends pages that the destination does not have as they are, as another
+// round, and the state.
+func (f *freeze) sendAgain(ctx context.Context, runs []wire.Run) error {
+	switch f.repairs++; {
+	case !f.mayHaveMissed() || len(runs) == 0:
 		return errors.New("the destination unexpectedly requested a retransmission of pages")
-	case m.final.sums == nil || !m.final.sums.Covers(runs):
+	case f.sums == nil || !f.sums.Covers(runs):
 		return errors.New("the destination requested pages outside the verified ranges")
-	case m.final.repairs > maxRepairs:
+	case f.repairs > maxRepairs:
 		return fmt.Errorf("the destination still lacks pages missed by dirty tracking after %d attempts", maxRepairs)
 	}
 	again := make([]pageserver.Run, len(runs))
@@ -75,13 +62,14 @@ func (m *Migration) sendAgain(ctx context.Context, n uint32, runs []wire.Run) er
 	}
 	began := time.Now()
 	none := slices.Values([]pageserver.Run(nil))
-	stats, err := m.stream.sender.Round(ctx, pageserver.RoundSpec{N: m.stream.numberRound(), Runs: slices.Values(again), Drops: none, Urgent: true})
+	stats, err := f.stream.sender.Round(ctx, pageserver.RoundSpec{N: f.stream.numberRound(), Runs: slices.Values(again), Drops: none, Urgent: true})
 	if err != nil {
 		return err
 	}
-	stats.N = n
-	m.gauges.mu.Lock()
-	m.noteRoundLocked(stats, time.Since(began), true)
-	m.gauges.mu.Unlock()
-	return m.sendState(ctx, wire.KindState)
+	f.round++
+	stats.N = f.round
+	f.gauges.mu.Lock()
+	f.noteRoundLocked(stats, time.Since(began), true)
+	f.gauges.mu.Unlock()
+	return f.sendState(ctx, wire.KindState)
 }

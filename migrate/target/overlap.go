@@ -3,7 +3,6 @@ package target
 import (
 	"context"
 	"fmt"
-	"slices"
 	"sync"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
@@ -33,15 +32,6 @@ func (s *Shell) receiveLastPages(ctx context.Context, receiver *pageserver.Recei
 		cancel()
 		receiving.Wait()
 	}
-}
-
-// canOverlap reports that creating the image's descriptors neither reads nor changes what the pages are written to.
-func (s *Shell) canOverlap(m *image.Image) bool {
-	isFile := func(o image.Object) bool {
-		return o.Kind != image.ObjectSharedAnonymous && o.Kind != image.ObjectSegment
-	}
-	return s.lazy.pager == nil && s.files.storage.mirror == nil && s.managed == nil && s.rights == nil &&
-		!slices.ContainsFunc(m.Objects, isFile) && !slices.ContainsFunc(m.Files, func(f image.File) bool { return f.Ring != nil })
 }
 
 // completeMemory waits for the last pages, and then adapts the memory to this kernel.

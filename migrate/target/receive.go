@@ -140,10 +140,12 @@ func (s *Shell) receive(ctx context.Context, receiver *pageserver.Receiver, prep
 			if err != nil {
 				return err
 			}
-		case wire.KindStateAhead:
+		case wire.KindStateOverlapped, wire.KindStateAhead:
 			if !s.stateReceived.IsZero() {
 				return errors.New("only the first state may precede its pages")
 			}
+			// A restricted migration's source is not trusted with the rule.
+			s.overlapped = m.Kind == wire.KindStateOverlapped && s.rights == nil && s.lazy.pager == nil
 			defer s.receiveLastPages(ctx, receiver)()
 			fallthrough
 		case wire.KindState:
@@ -182,6 +184,12 @@ func (s *Shell) answerBarrier(ctx context.Context, round uint32) error {
 	switch round {
 	case wire.AskCompare:
 		reply.Compares = true
+	case wire.AskFeatures:
+		if _, can := s.conn.(wire.LaneConn); can {
+			reply.Lanes = min(runtime.GOMAXPROCS(0), wire.MaxLanes)
+		}
+		reply.Compares, reply.Schema = true, image.BaseSchema()
+		fallthrough
 	case wire.AskListeners:
 		reply.NoQueues = netsock.CanFillListeners() != nil
 		reply.HalfOpen = !reply.NoQueues && netsock.CanRestoreHalfOpen() == nil
@@ -190,10 +198,6 @@ func (s *Shell) answerBarrier(ctx context.Context, round uint32) error {
 			return err
 		}
 		reply.Layers = true
-	case wire.AskLanes:
-		if _, can := s.conn.(wire.LaneConn); can {
-			reply.Lanes = min(runtime.GOMAXPROCS(0), wire.MaxLanes)
-		}
 	case wire.AskBase:
 		reply.Schema = image.BaseSchema()
 	default:
@@ -222,7 +226,7 @@ func (s *Shell) prepare(ctx context.Context, payload []byte, prepared func() err
 	if err := s.checkRights(ctx, m); err != nil {
 		return false, err
 	}
-	if verify != nil || !s.canOverlap(m) {
+	if verify != nil || !s.overlapped {
 		if err := s.awaitPages(); err != nil {
 			return false, err
 		}

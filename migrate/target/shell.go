@@ -33,6 +33,7 @@ type Shell struct {
 	others Meet // nil unless it is a container in a group
 	alone  bool // another container of the group can never run, so this one must not
 
+	overlapped    bool           // the restore has begun, and only memory still arrives
 	awaitPages    func() error   // returns when the final round is in place
 	signals       sync.WaitGroup // the goroutine that receives forwarded signals
 	stateReceived time.Time

@@ -207,7 +207,7 @@ func (s *storage) awaitDurable() error {
 type pageSink struct{ shell *Shell }
 
 func (p pageSink) of(space pageserver.SpaceID) pageserver.Sink {
-	if mirror.Owns(space) && p.shell.files.storage.mirror != nil {
+	if mirror.Owns(space) && p.shell.files.storage.mirror != nil && !p.shell.overlapped {
 		return p.shell.files.storage.mirror
 	}
 	return p.shell.memory

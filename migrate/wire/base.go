@@ -8,18 +8,6 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/format/delta"
 )
 
-// Messages between hosts that have the same [image.BaseSchema].
-const (
-	KindBase        uint8 = 32 // image.Base, once, before the first round
-	KindLayoutPatch uint8 = 33 // replaces the final round's KindLayout
-	KindStateAhead  uint8 = 37 // replaces KindState, and precedes the final round's pages
-	KindPagesEnd    uint8 = 38 // empty: follows those pages
-)
-
-// AskBase is the round of a barrier that asks for the destination's [image.BaseSchema].
-// Earlier releases answer it like any other barrier.
-const AskBase = AskCompare - 1
-
 // DecodePatchedState is [DecodeState] for a destination that holds a base.
 func DecodePatchedState(data []byte, early *image.Early, base *image.Base) (*image.Image, *Verify, error) {
 	var s State

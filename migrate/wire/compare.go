@@ -3,20 +3,12 @@ package wire
 import (
 	"context"
 	"fmt"
-	"math"
 	"slices"
 
 	"github.com/fxamacker/cbor/v2"
 
 	"github.com/pagurus-project/pagurus/pageserver"
 )
-
-// KindCompare announces the runs of the next state's Verify, so that both hosts can hash them at once.
-const KindCompare uint8 = 31
-
-// AskCompare is the round of a barrier that asks whether the destination knows KindCompare.
-// One that does sets Compares in its reply. Earlier releases answer it like any other barrier.
-const AskCompare = math.MaxUint32
 
 // EncodeRuns encodes a message of KindCompare.
 func (v *Verify) EncodeRuns() ([]byte, error) {

@@ -6,9 +6,6 @@ import (
 	"github.com/fxamacker/cbor/v2"
 )
 
-// KindDatabases is a list of [Database] that precedes the final round. It is sent only after a Welcome with Rekeys.
-const KindDatabases uint8 = 40
-
 // A Database is a file whose device and inode numbers SQLite has stored in a process's memory.
 type Database struct {
 	Process int    `cbor:"process"` // its index in the final image

@@ -15,7 +15,7 @@
 //	  │ message Signals, end of stream ────────────────▶ │  before the source's copy is disposed of
 //	  │ ◀───────────────────────────── Reply(Signalled)  │  if there were any
 //
-// The pages of a large round may travel on further connections: see [AskLanes].
+// The pages of a large round may travel on further connections: see [LaneConn].
 //
 // Hello and replies are frames of their own: a length (4 bytes, little endian)
 // and a CBOR map. Everything else travels as messages of the page stream

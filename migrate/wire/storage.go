@@ -6,12 +6,6 @@ import (
 	"github.com/fxamacker/cbor/v2"
 )
 
-// Kinds of messages about local data. They are sent only after a Welcome with Storage.
-const (
-	KindStorage uint8 = 20 // []ProbeResult, as the first message: answered with Carrying
-	KindFiles   uint8 = 21 // operations on carried files: answered with Lacking if they offer blocks
-)
-
 // Carrying is the reply whose Storage says what is to be carried.
 const Carrying ReplyKind = "carrying"
 

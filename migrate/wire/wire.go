@@ -18,17 +18,6 @@ import (
 	"github.com/pagurus-project/pagurus/pageserver"
 )
 
-// Kinds of messages of the page stream.
-const (
-	KindLayout  uint8 = 1 // image.Layout, before a round's pages
-	KindState   uint8 = 2 // State, after the last round's
-	KindSignals uint8 = 3 // Signals, after COMMIT
-	KindBarrier uint8 = 4 // EncodeBarrier, after a round before the last: answered with Placed
-	KindQueues  uint8 = 5 // image.AcceptQueues, as the answer to Accepting
-	KindEarly   uint8 = 6 // image.Early, before one of the last rounds
-	KindNeeds   uint8 = 7 // image.Needs, before a layout or the state: answered with Lacking
-)
-
 // EncodeBarrier writes the number of a round down.
 func EncodeBarrier(round uint32) []byte { return binary.LittleEndian.AppendUint32(nil, round) }
 
@@ -109,10 +98,6 @@ type Reply struct {
 	// Rekeys is set in a Welcome that accepts KindDatabases.
 	Rekeys bool `cbor:"rekeys,omitempty"`
 }
-
-// AskListeners is the round of a barrier that asks which unaccepted connections the destination can restore.
-// Earlier releases answer it like any other barrier.
-const AskListeners = AskBase - 1
 
 // MaxRuns is how many a reply can name.
 const MaxRuns = 1000

@@ -77,9 +77,6 @@ type Network struct {
 	waiting  *image.AcceptQueues // accepted on behalf of the destination
 }
 
-// HoldsPackets reports a tree with service addresses or TCP sockets. It is known after PrepareStaying.
-func (n *Network) HoldsPackets() bool { return n.hold != nil || n.staying != nil }
-
 // Silence has the peers not hear of the end of connections that live at the destination by now.
 func (n *Network) Silence() {
 	n.resetDropped()
