@@ -12,6 +12,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/state/afunix"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/file"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/ipc"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/task"
 )
 
 // forwardTimeout is how long the sending of late signals may take.
@@ -59,6 +60,7 @@ func (m *Migration) dispose(ctx context.Context) error {
 	m.network.RefuseWaiting(m.recovered)
 	if !m.plan.Checkpoint { // nobody goes on with them otherwise
 		m.network.Silence()
+		errs = append(errs, task.DisownMutexes(slices.DeleteFunc(slices.Clone(m.processes), (*tracee.Process).Exited).PIDs()))
 	}
 	if err := m.retire(ctx); err != nil {
 		return errors.Join(append(errs, err)...)

@@ -204,6 +204,7 @@ func (s *Shell) manage(m *managed) {
 // kill kills the skeleton. Unlike [reservation.kill], it leaves the cgroup of a workload to its manager. Removing
 // it would cancel the kernel's pending notification that it is empty, and systemd would wait for TimeoutStopSec=.
 func (s *Shell) kill(ctx context.Context) error {
+	s.disownMutexes()
 	if s.plan.Member == 0 {
 		return s.reservation.kill(ctx)
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/ipc"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/task"
 )
 
 // wasKilled reports whether nobody of the tree is left. The first process of its namespace, which may be frozen, goes then, too.
@@ -154,6 +155,7 @@ func (s *Shell) Release(ctx context.Context) error {
 			return err
 		}
 	}
+	s.disownMutexes() // the end of a tracer kills its skeletons
 	errs := []error{s.closeOurs(), s.kill(ctx), s.clear(), s.discardPostCopy()}
 	s.gone = true
 	s.ranOnce()
@@ -179,4 +181,11 @@ func anyInParallel(pids []int, is func(pid int) bool) bool {
 		}
 		return nil
 	}) != nil
+}
+
+// disownMutexes precedes the death of the skeletons. They must die even if it fails.
+func (s *Shell) disownMutexes() {
+	if pids, err := s.group.Processes(); err == nil && !s.plan.Thawed {
+		_ = task.DisownMutexes(pids)
+	}
 }

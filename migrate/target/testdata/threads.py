@@ -1,5 +1,7 @@
 """Threads change their settings before the freeze, and compare them afterwards. argv[2] names the change."""
 import ctypes
+import errno
+import mmap
 import os
 import queue
 import re
@@ -90,6 +92,13 @@ CHANGES: list[Action] = [
     pend,
 ]
 workers = [Worker() for _ in range(len(CHANGES) + 1)]
+if sys.argv[2] == "mutex":  # a robust one, in a file that both hosts see
+    with open(os.path.join(sys.argv[1], "mutex"), "w+b") as file:
+        file.truncate(mmap.PAGESIZE)
+        mutex = ctypes.byref(ctypes.c_char.from_buffer(mmap.mmap(file.fileno(), 0)))
+    attributes = ctypes.create_string_buffer(8)
+    assert libc.pthread_mutexattr_setpshared(attributes, 1) == libc.pthread_mutexattr_setrobust(attributes, 1) == 0
+    assert libc.pthread_mutex_init(mutex, attributes) == workers[0].do(lambda: libc.pthread_mutex_lock(mutex)) == 0
 print("start done")
 
 await_step("change")
@@ -111,4 +120,7 @@ print("change done")
 await_step("check")
 for was, now in zip(before, [describe()] + [worker.do(describe) for worker in workers]):
     assert was == now, (was, now)
+if sys.argv[2] == "mutex":
+    assert libc.pthread_mutex_trylock(mutex) == errno.EBUSY, "the mutex was released"
+    assert workers[0].do(lambda: libc.pthread_mutex_unlock(mutex)) == 0
 print("check done")

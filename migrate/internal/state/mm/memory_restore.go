@@ -222,12 +222,13 @@ var knowsDroppable = sync.OnceValue(func() bool {
 
 // ShellProtection is how a mapping is protected while its pages are placed.
 // Private memory is writable, except for reservations without access, which
-// would count against the limit on committed memory.
+// would count against the limit on committed memory. A file that the source may share is
+// read-only, or the death of a skeleton could release a robust mutex in it.
 func ShellProtection(m *image.Mapping) int {
 	switch {
 	case m.Prot == unix.PROT_NONE && m.Flags&image.FlagNoReserve == 0 && m.HugePage == 0:
 		return unix.PROT_NONE
-	case m.Private(), m.Flags&image.FlagMayWrite != 0:
+	case m.Private(), m.Flags&image.FlagMayWrite != 0 && m.Backing != image.BackingFile:
 		return unix.PROT_READ | unix.PROT_WRITE
 	}
 	return unix.PROT_READ

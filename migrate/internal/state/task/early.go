@@ -58,15 +58,12 @@ func sameCredentials(a, b image.Credentials) bool {
 }
 
 // FitsLayout reports whether a finished thread is safe among some mappings. Its rseq area must be private memory that
-// can be written. And the death of a skeleton must not release a robust mutex in a file that the source shares.
+// can be written.
 func FitsLayout(mappings []image.Mapping) func(*image.Thread) bool {
-	sharesFile := slices.ContainsFunc(mappings, func(m image.Mapping) bool {
-		return m.Shared && m.Backing == image.BackingFile && m.Flags&image.FlagMayWrite != 0
-	})
 	memory := image.Memory{Mappings: mappings}
 	return func(t *image.Thread) bool {
-		if sharesFile || t.Rseq.Address == 0 {
-			return !sharesFile
+		if t.Rseq.Address == 0 {
+			return true
 		}
 		m := memory.At(t.Rseq.Address)
 		return m != nil && m.Plain() && m.Private() && m.Prot&unix.PROT_WRITE != 0 && m.Key == 0 && t.Rseq.Address+uint64(t.Rseq.Bytes) <= m.End
@@ -91,7 +88,6 @@ func ParkThreads(r *kind.ProcessRestore) error {
 
 // Retire ends a finished thread without any effect on the skeleton's memory. No pages may be arriving.
 func Retire(ctx context.Context, thread *parasite.Thread) error {
-	const robustHeadBytes = 24
 	err := thread.Unpark(ctx)
 	if err == nil {
 		b := thread.Batch(ctx)
