@@ -15,6 +15,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/e2e/testbed"
 	"github.com/pagurus-project/pagurus/internal/testenv"
+	"github.com/pagurus-project/pagurus/migrate"
 )
 
 // These tests migrate programs with their default settings twice under load. TestInteractive
@@ -83,6 +84,7 @@ func TestStockNode(t *testing.T) {
 	l := stockLoad(t, 171, condaBin+"node")
 	// Each new connection makes libuv submit an epoll_ctl to its ring.
 	p := l.start(server{args: []string{condaBin + "node", "$TESTDATA/events.js", "$AT", "$PORT"}})
+	var reports []migrate.Report
 	l.during(func(l *load) {
 		node.load(l)
 		l.client("newcomer", func(c *client) error {
@@ -102,9 +104,12 @@ func TestStockNode(t *testing.T) {
 			})
 		})
 	}, func(to string) {
-		moved(l.ctx, t, p, to)
+		reports = append(reports, moved(l.ctx, t, p, to))
 		mustHaveRing(l.ctx, t, p)
 	})
+	if !testenv.NoFastPath() && !slices.ContainsFunc(reports, tookFastPath) {
+		t.Errorf("no migration took the fast path: %+v", reports[len(reports)-1].FastPathMisses)
+	}
 }
 
 // TestStockMariaDB also crashes the server at the end: its files must hold every acknowledged row.

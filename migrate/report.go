@@ -40,6 +40,8 @@ type Report struct {
 	Options       Options            `json:"options"`
 	Terms         Terms              `json:"terms,omitzero"`
 	Progress      *Progress          `json:"progress,omitempty"` // of a running migration only
+	// FastPathMisses says why processes were dumped in full.
+	FastPathMisses []FastPathMiss `json:"fast_path_misses,omitempty"`
 	// Incomplete says that the process runs on the destination, but has lost the state that Reason lists.
 	Incomplete bool `json:"incomplete,omitempty"`
 	// PassedOn are connections that have moved and whose packets still come to another host, and streams whose other ends

@@ -130,6 +130,9 @@ func writeCost(w io.Writer, r migrate.Report) {
 		if f := r.FastPath; f.Dumped > 0 {
 			fmt.Fprintf(w, "fast path %d of %d processes; %d dumped in full\n", f.Proven, f.Proven+f.Dumped, f.Dumped)
 		}
+		for _, miss := range r.FastPathMisses {
+			fmt.Fprintf(w, "          process %d %s\n", miss.PID, oneLine(miss.Cause))
+		}
 		fmt.Fprintf(w, "total     %s%s\n", duration(r.TotalMS), parts(r.PhasesMS, []string{migrate.PhasePreflight, migrate.PhasePrecopy, migrate.PhasePostCopy}))
 		fmt.Fprintf(w, "memory    %s, of which %s went over the network\n", size(r.Bytes), size(r.WireBytes))
 	}

@@ -4,8 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 
+	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/file"
@@ -48,7 +48,13 @@ func (t *processTree) readImage(ctx context.Context) (*image.Image, error) {
 			injected = append(injected, i)
 		}
 	}
-	t.provenCount = len(held) - len(slices.DeleteFunc(slices.Clone(injected), func(i int) bool { return held[i].Baseline != nil }))
+	t.misses = nil
+	for _, h := range held {
+		if h.Baseline == nil {
+			t.misses = append(t.misses, migrate.FastPathMiss{PID: h.PID, Cause: h.Miss})
+		}
+	}
+	t.provenCount = len(held) - len(t.misses)
 	if t.dump.Verify {
 		if err := mm.VerifySpaces(t.dump, held); err != nil {
 			return nil, err

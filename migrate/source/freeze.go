@@ -250,7 +250,8 @@ func (f *freeze) recordDowntime(reply wire.Reply) {
 	f.gauges.measured.Downtime = arrived.Sub(f.downtime.began)
 	if !f.config.Checkpoint {
 		f.gauges.measured.PhasesMS[migrate.KeyProven] = float64(f.tree.provenCount)
-		f.gauges.measured.PhasesMS[migrate.KeyDumped] = float64(len(f.processes) - f.tree.provenCount)
+		f.gauges.measured.PhasesMS[migrate.KeyDumped] = float64(len(f.tree.misses))
+		migrate.AddMisses(f.gauges.measured.PhasesMS, f.tree.misses)
 	}
 	f.gauges.mu.Unlock()
 	if !f.verifies() {

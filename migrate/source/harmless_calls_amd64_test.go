@@ -30,21 +30,29 @@ type callCase struct {
 
 // Objects that the cases use.
 const (
-	withFile     = `f = os.open(DIR + b"file", os.O_RDWR | os.O_CREAT); os.pwrite(f, bytes(4 * PAGE), 0); `
-	withPipe     = `r, w = os.pipe(); `
-	withPair     = `a, b = [s.detach() for s in socket.socketpair()]; os.write(b, bytes(64)); `
-	withEpoll    = withPipe + `e = must(291, 0); `
-	withMapped   = withFile + `at = must(9, 0, 4 * PAGE, 3, 2, f); `
-	withMemory   = `at = mapped(); ctypes.memset(at, 1, 4 * PAGE); `
-	withAddress  = `name = b"\1\0\0pagurus-test-%d-%d" % (pid, len(kept)); buf(); u = must(41, 1, 1); `
-	withListener = withAddress + `l = must(41, 1, 1); must(49, l, name, len(name)); must(50, l, 4); `
-	withClient   = withListener + `must(42, u, name, len(name)); `
-	withTerminal = `master = os.open("/dev/ptmx", os.O_RDWR | os.O_NOCTTY); libc.unlockpt(master); libc.ptsname.restype = ctypes.c_char_p; tty = libc.ptsname(master); `
-	withZombie   = "child = os.fork()\nif child == 0: os._exit(7)\nos.waitid(os.P_PID, child, os.WEXITED | os.WNOWAIT); "
-	withSems     = `sems = must(64, 0, 1, 0o600); `
-	withProcFile = `p = os.open("/proc/self/oom_score_adj", os.O_WRONLY); `
-	removeSems   = `must(66, sems, 0, 0)`
+	withFile      = `f = os.open(DIR + b"file", os.O_RDWR | os.O_CREAT); os.pwrite(f, bytes(4 * PAGE), 0); `
+	withPipe      = `r, w = os.pipe(); `
+	withPair      = `a, b = [s.detach() for s in socket.socketpair()]; os.write(b, bytes(64)); `
+	withEpoll     = withPipe + `e = must(291, 0); `
+	withMapped    = withFile + `at = must(9, 0, 4 * PAGE, 3, 2, f); `
+	withMemory    = `at = mapped(); ctypes.memset(at, 1, 4 * PAGE); `
+	withAddress   = `name = b"\1\0\0pagurus-test-%d-%d" % (pid, len(kept)); buf(); u = must(41, 1, 1); `
+	withListener  = withAddress + `l = must(41, 1, 1); must(49, l, name, len(name)); must(50, l, 4); `
+	withClient    = withListener + `must(42, u, name, len(name)); `
+	withTerminal  = `master = os.open("/dev/ptmx", os.O_RDWR | os.O_NOCTTY); libc.unlockpt(master); libc.ptsname.restype = ctypes.c_char_p; tty = libc.ptsname(master); `
+	withZombie    = "child = os.fork()\nif child == 0: os._exit(7)\nos.waitid(os.P_PID, child, os.WEXITED | os.WNOWAIT); "
+	withSems      = `sems = must(64, 0, 1, 0o600); `
+	withProcFile  = `p = os.open("/proc/self/oom_score_adj", os.O_WRONLY); `
+	withAttribute = withFile + `os.setxattr(f, "trusted.a", b"1"); `
+	removeSems    = `must(66, sems, 0, 0)`
 )
+
+// withUring creates an io_uring instance, whose first entry submit fills.
+const withUring = `p = buf(); ring = must(425, 1, p); queues, entries = [must(9, 0, PAGE, 3, 1, ring, offset) for offset in (0, 1 << 28)]
+def submit(op, fd, offset, address, length, flags=0):
+    ctypes.memmove(entries, pack("B3xiQQII", op, fd, offset, address, length, flags), 32)
+    ctypes.c_uint.from_address(queues + ctypes.c_uint.from_address(p + 44).value).value = 1 # the tail
+`
 
 func isKind(fd string, kind image.FileKind) func(*scripted, dumped) bool {
 	return func(s *scripted, d dumped) bool { return s.file(d, fd).Kind == kind }
@@ -73,6 +81,7 @@ func mappingHas(holds func(image.Mapping) bool) func(*scripted, dumped) bool {
 
 func hasScore(_ *scripted, d dumped) bool    { return d.OOMScoreAdj == 777 }
 func hasTerminal(_ *scripted, d dumped) bool { return d.TTY != 0 }
+func isAtRoot(_ *scripted, d dumped) bool    { return d.Cwd == "/" }
 func noZombie(_ *scripted, d dumped) bool    { return len(d.Ended) == 0 }
 
 func hasUndo(_ *scripted, d dumped) bool {
@@ -179,6 +188,10 @@ var signalCalls = []callCase{
 	{number: unix.SYS_SETITIMER, name: "setitimer virtual interval only", do: `call(1, seconds(60, 0))`, shows: hasTimer(unix.ITIMER_VIRTUAL, false, time.Minute), unproven: true},
 	{number: unix.SYS_SETITIMER, name: "setitimer prof interval only", do: `call(2, seconds(60, 0))`, shows: hasTimer(unix.ITIMER_PROF, false, time.Minute), unproven: true},
 	{number: unix.SYS_ALARM, name: "alarm", alone: true, do: `call(HOUR)`, shows: hasTimer(unix.ITIMER_REAL, true, 0)},
+	{number: unix.SYS_TKILL, name: "tkill", do: `call(tid, 12)`, alone: true, shows: func(_ *scripted, d dumped) bool { return hasSignal(d.other.Pending, unix.SIGUSR2) }},
+	{number: unix.SYS_PIDFD_SEND_SIGNAL, name: "pidfd_send_signal", before: `f = must(434, pid)`, do: `call(f, 12)`, alone: true, shows: func(_ *scripted, d dumped) bool { return hasSignal(d.Pending, unix.SIGUSR2) }},
+	{number: unix.SYS_RT_SIGACTION, name: "rt_sigaction", do: `call(10, pack("4Q", 1, 0, 0, 0), 0, 8)`, unproven: true},
+	{number: unix.SYS_RT_SIGACTION, name: "rt_sigaction undone", do: `old = buf(); call(10, pack("4Q", 1, 0, 0, 0), old, 8); call(10, old, 0, 8)`},
 }
 
 var queryCalls = []callCase{
@@ -200,6 +213,29 @@ var queryCalls = []callCase{
 	{number: unix.SYS_TIME, name: "time", do: `call(buf())`},
 	{number: unix.SYS_GETRANDOM, name: "getrandom", do: `call(buf(), 16)`},
 	{number: unix.SYS_GETCWD, name: "getcwd", do: `call(buf(), 512)`},
+	{number: unix.SYS_GETPGRP, name: "getpgrp", do: `call()`},
+	{number: unix.SYS_GETPGID, name: "getpgid", do: `call(0)`},
+	{number: unix.SYS_GETSID, name: "getsid", do: `call(0)`},
+	{number: unix.SYS_GETGROUPS, name: "getgroups", do: `call(0)`},
+	{number: unix.SYS_GETRESUID, name: "getresuid", do: `call(buf(), buf(), buf())`},
+	{number: unix.SYS_GETRESGID, name: "getresgid", do: `call(buf(), buf(), buf())`},
+	{number: unix.SYS_CAPGET, name: "capget", do: `call(pack("Ii", 0x20080522, 0), buf())`},
+	{number: unix.SYS_GETRLIMIT, name: "getrlimit", do: `call(7, buf())`},
+	{number: unix.SYS_GETPRIORITY, name: "getpriority", do: `call(0, 0)`},
+	{number: unix.SYS_IOPRIO_GET, name: "ioprio_get", do: `call(1, 0)`},
+	{number: unix.SYS_SCHED_GETPARAM, name: "sched_getparam", do: `call(0, buf())`},
+	{number: unix.SYS_SCHED_GETSCHEDULER, name: "sched_getscheduler", do: `call(0)`},
+	{number: unix.SYS_SCHED_GETATTR, name: "sched_getattr", do: `call(0, buf(), 56)`},
+	{number: unix.SYS_SCHED_GET_PRIORITY_MAX, name: "sched_get_priority_max", do: `call(1)`},
+	{number: unix.SYS_SCHED_GET_PRIORITY_MIN, name: "sched_get_priority_min", do: `call(1)`},
+	{number: unix.SYS_CLOCK_GETRES, name: "clock_getres", do: `call(1, buf())`},
+	{number: unix.SYS_GETITIMER, name: "getitimer", do: `call(0, buf())`},
+	{number: unix.SYS_RT_SIGPENDING, name: "rt_sigpending", do: `call(buf(), 8)`},
+	{number: unix.SYS_MINCORE, name: "mincore", do: `call(mapped(), PAGE, buf())`},
+	{number: unix.SYS_PRCTL, name: "prctl PR_GET_NAME", do: `call(16, buf())`},
+	{number: unix.SYS_PRCTL, name: "prctl PR_SET_NAME", do: `call(15, b"named")`, alone: true, shows: func(_ *scripted, d dumped) bool { return d.main.Name == "named" }},
+	{number: unix.SYS_PRLIMIT64, name: "prlimit64", do: `call(0, 7, pack("QQ", 777, 777))`, unproven: true},
+	{number: unix.SYS_PRLIMIT64, name: "prlimit64 reads", do: `call(0, 7, 0, buf())`},
 }
 
 var fileCalls = []callCase{
@@ -231,6 +267,49 @@ var fileCalls = []callCase{
 	{number: unix.SYS_UNLINK, name: "unlink", before: withMapped, do: `call(DIR + b"file")`, shows: mapsDeleted},
 	{number: unix.SYS_UNLINKAT, name: "unlinkat", before: withMapped, do: `call(CWD, DIR + b"file")`, shows: mapsDeleted},
 	{number: unix.SYS_UNLINKAT, name: "unlinkat the working directory", alone: true, before: `os.mkdir("d"); os.chdir("d")`, do: `call(CWD, b"../d", 0x200)`, shows: func(_ *scripted, d dumped) bool { return d.CwdRemoved != nil }},
+	{number: unix.SYS_CREAT, name: "creat", do: `f = call(DIR + b"new", 0o600)`, shows: isKind("f", image.FileRegular)},
+	{number: unix.SYS_OPENAT2, name: "openat2", do: `f = call(CWD, b".", buf(), 24)`, shows: isKind("f", image.FileDirectory)},
+	{number: unix.SYS_GETDENTS, name: "getdents", before: `f = os.open(".", 0)`, do: `call(f, buf(), 512)`},
+	{number: unix.SYS_TRUNCATE, name: "truncate", before: withMapped, do: `call(DIR + b"file", PAGE)`},
+	{number: unix.SYS_READAHEAD, name: "readahead", before: withFile, do: `call(f, 0, PAGE)`},
+	{number: unix.SYS_SYNCFS, name: "syncfs", before: withPipe, do: `call(r)`},
+	{number: unix.SYS_MSYNC, name: "msync", before: withMapped, do: `call(at, PAGE, 4)`},
+	{number: unix.SYS_COPY_FILE_RANGE, name: "copy_file_range", before: withFile, do: `call(f, 0, f, pack("q", PAGE), 4)`, shows: movedTo(4)},
+	{number: unix.SYS_TEE, name: "tee", before: withPipe + `os.write(w, b"x")`, do: `call(r, os.pipe()[1], 1)`},
+	{number: unix.SYS_MKDIR, name: "mkdir", do: `call(DIR + b"new", 0o700)`},
+	{number: unix.SYS_MKDIRAT, name: "mkdirat", do: `call(CWD, DIR + b"new", 0o700)`},
+	{number: unix.SYS_RMDIR, name: "rmdir", before: `os.mkdir(DIR + b"new")`, do: `call(DIR + b"new")`},
+	{number: unix.SYS_MKNODAT, name: "mknodat", do: `call(CWD, DIR + b"new", 0o10600)`},
+	{number: unix.SYS_LINK, name: "link", before: withMapped, do: `call(DIR + b"file", DIR + b"new")`},
+	{number: unix.SYS_LINKAT, name: "linkat", before: withMapped, do: `call(CWD, DIR + b"file", CWD, DIR + b"new")`},
+	{number: unix.SYS_SYMLINK, name: "symlink", do: `call(b"x", DIR + b"new")`},
+	{number: unix.SYS_SYMLINKAT, name: "symlinkat", do: `call(b"x", CWD, DIR + b"new")`},
+	{number: unix.SYS_RENAMEAT2, name: "renameat2", before: withMapped, do: `call(CWD, DIR + b"file", CWD, DIR + b"renamed", 1)`, shows: mapsRenamed},
+	{number: unix.SYS_CHMOD, name: "chmod", before: withMapped, do: `call(DIR + b"file", 0o640)`},
+	{number: unix.SYS_FCHMOD, name: "fchmod", before: withMapped, do: `call(f, 0o640)`},
+	{number: unix.SYS_FCHMODAT, name: "fchmodat", before: withMapped, do: `call(CWD, DIR + b"file", 0o640)`},
+	{number: unix.SYS_CHOWN, name: "chown", before: withMapped, do: `call(DIR + b"file", 7, 7)`},
+	{number: unix.SYS_LCHOWN, name: "lchown", before: withMapped, do: `call(DIR + b"file", 7, 7)`},
+	{number: unix.SYS_FCHOWN, name: "fchown", before: withMapped, do: `call(f, 7, 7)`},
+	{number: unix.SYS_FCHOWNAT, name: "fchownat", before: withMapped, do: `call(CWD, DIR + b"file", 7, 7)`},
+	{number: unix.SYS_UTIME, name: "utime", before: withMapped, do: `call(DIR + b"file", 0)`},
+	{number: unix.SYS_UTIMES, name: "utimes", before: withMapped, do: `call(DIR + b"file", 0)`},
+	{number: unix.SYS_UTIMENSAT, name: "utimensat", before: withMapped, do: `call(f, 0, 0)`},
+	{number: unix.SYS_GETXATTR, name: "getxattr", before: withAttribute, do: `call(DIR + b"file", b"trusted.a", buf(), 8)`},
+	{number: unix.SYS_LISTXATTR, name: "listxattr", before: withAttribute, do: `call(DIR + b"file", buf(), 512)`},
+	{number: unix.SYS_SETXATTR, name: "setxattr", before: withAttribute, do: `call(DIR + b"file", b"trusted.a", b"2", 1)`},
+	{number: unix.SYS_REMOVEXATTR, name: "removexattr", before: withAttribute, do: `call(DIR + b"file", b"trusted.a")`},
+	{number: unix.SYS_LGETXATTR, name: "lgetxattr", before: withAttribute, do: `call(DIR + b"file", b"trusted.a", buf(), 8)`},
+	{number: unix.SYS_LLISTXATTR, name: "llistxattr", before: withAttribute, do: `call(DIR + b"file", buf(), 512)`},
+	{number: unix.SYS_LSETXATTR, name: "lsetxattr", before: withAttribute, do: `call(DIR + b"file", b"trusted.a", b"2", 1)`},
+	{number: unix.SYS_LREMOVEXATTR, name: "lremovexattr", before: withAttribute, do: `call(DIR + b"file", b"trusted.a")`},
+	{number: unix.SYS_FGETXATTR, name: "fgetxattr", before: withAttribute, do: `call(f, b"trusted.a", buf(), 8)`},
+	{number: unix.SYS_FLISTXATTR, name: "flistxattr", before: withAttribute, do: `call(f, buf(), 512)`},
+	{number: unix.SYS_FSETXATTR, name: "fsetxattr", before: withAttribute, do: `call(f, b"trusted.a", b"2", 1)`},
+	{number: unix.SYS_FREMOVEXATTR, name: "fremovexattr", before: withAttribute, do: `call(f, b"trusted.a")`},
+	{number: unix.SYS_CHDIR, name: "chdir", do: `call(b"/")`, alone: true, shows: isAtRoot},
+	{number: unix.SYS_FCHDIR, name: "fchdir", before: `f = os.open("/", 0)`, do: `call(f)`, alone: true, shows: isAtRoot},
+	{number: unix.SYS_UMASK, name: "umask", do: `call(0o71)`, alone: true, shows: func(_ *scripted, d dumped) bool { return d.Umask == 0o71 }},
 }
 
 var descriptorCalls = []callCase{
@@ -264,7 +343,25 @@ var descriptorCalls = []callCase{
 	{number: unix.SYS_IOCTL, name: "ioctl FIONREAD", before: withPair, do: `call(a, 0x541b, buf())`},
 	{number: unix.SYS_IOCTL, name: "ioctl FIONBIO", before: withPipe, do: `call(r, 0x5421, pack("i", 1))`, shows: func(s *scripted, d dumped) bool { return s.file(d, "r").Flags&unix.O_NONBLOCK != 0 }},
 	{number: unix.SYS_IOCTL, name: "ioctl TCGETS", alone: true, before: withTerminal, do: `call(master, 0x5401, buf())`},
-	{number: unix.SYS_IOCTL, name: "unlisted ioctl", before: withPipe, do: `call(r, 0x5450) # FIONCLEX`, unproven: true},
+	{number: unix.SYS_IOCTL, name: "unlisted ioctl", before: withPipe, do: `call(r, 0x5452, buf()) # FIOASYNC`, unproven: true},
+	{number: unix.SYS_PIPE, name: "pipe", do: `call(buf())`},
+	{number: unix.SYS_EVENTFD, name: "eventfd", do: `f = call(7)`, shows: isKind("f", image.FileEvent)},
+	{number: unix.SYS_EPOLL_CREATE, name: "epoll_create", do: `f = call(1)`, shows: isKind("f", image.FileEpoll)},
+	{number: unix.SYS_TIMERFD_CREATE, name: "timerfd_create", do: `f = call(1)`, shows: isKind("f", image.FileTimer)},
+	{number: unix.SYS_TIMERFD_GETTIME, name: "timerfd_gettime", before: `f = must(283, 1)`, do: `call(f, buf())`},
+	{number: unix.SYS_SIGNALFD4, name: "signalfd4", do: `f = call(-1, sigset(1), 8)`, shows: isKind("f", image.FileSignal)},
+	{number: unix.SYS_MEMFD_CREATE, name: "memfd_create", do: `f = call(b"x")`, shows: isKind("f", image.FileObject)},
+	{number: unix.SYS_PIDFD_OPEN, name: "pidfd_open", do: `f = call(pid)`, shows: isKind("f", image.FileProcess)},
+	{number: unix.SYS_INOTIFY_INIT1, name: "inotify_init1", do: `f = call()`, shows: isKind("f", image.FileInotify)},
+	{number: unix.SYS_INOTIFY_ADD_WATCH, name: "inotify_add_watch", before: `f = must(294)`, do: `call(f, DIR, 2)`},
+	{number: unix.SYS_INOTIFY_RM_WATCH, name: "inotify_rm_watch", before: `f = must(294); w = must(254, f, DIR, 2)`, do: `call(f, w); os.read(f, 64)`},
+	{number: unix.SYS_LISTEN, name: "listen", before: withListener, do: `call(l, 9)`},
+	{number: unix.SYS_SEMCTL, name: "semctl", before: withSems, do: `call(sems, 0, 16, 3)`, alone: true, cleanup: removeSems},
+	{number: unix.SYS_IOCTL, name: "ioctl FIOCLEX", before: withPipe, do: `call(r, 0x5451)`},
+	{number: unix.SYS_IOCTL, name: "ioctl FIONCLEX", before: withPipe, do: `call(r, 0x5450)`},
+	{number: unix.SYS_IOCTL, name: "ioctl SIOCOUTQ", before: withPair, do: `call(a, 0x5411, buf())`},
+	{number: unix.SYS_IOCTL, name: "ioctl TIOCGWINSZ", before: withPipe, do: `call(r, 0x5413, buf(), error=25)`},
+	{number: unix.SYS_IOCTL, name: "ioctl TCGETS2", before: withPipe, do: `call(r, 0x802c542a, buf(), error=25)`},
 }
 
 var memoryCalls = []callCase{
@@ -291,6 +388,12 @@ var memoryCalls = []callCase{
 		shows: func(s *scripted, d dumped) bool { return (s.mapping(d, "at").Name != "") == (s.value("error") == 0) },
 	},
 	{number: unix.SYS_PRCTL, name: "unlisted prctl", do: `call(38, 1)`, shows: func(_ *scripted, d dumped) bool { return d.main.Credentials.NoNewPrivs }, unproven: true},
+	{number: unix.SYS_MLOCK, name: "mlock", before: withMapped, do: `call(at, PAGE)`, shows: mappingHas(func(m image.Mapping) bool { return m.Flags&image.FlagLocked != 0 })},
+	{number: unix.SYS_MUNLOCK, name: "munlock", before: withMapped + `must(149, at, PAGE)`, do: `call(at, PAGE)`, shows: mappingHas(func(m image.Mapping) bool { return m.Flags&image.FlagLocked == 0 })},
+	{number: unix.SYS_IO_URING_ENTER, name: "io_uring_enter with epoll_ctl", before: withEpoll + withUring, do: `submit(29, e, r, pack("=IQ", 1, 7), 1); call(ring, 1, 1, 1)`, alone: true, shows: func(s *scripted, d dumped) bool { return len(s.file(d, "e").Epoll) == 1 }},
+	{number: unix.SYS_IO_URING_ENTER, name: "io_uring_enter waits", before: withUring, do: `block(ring, 0, 1, 1, sigset(1), 8)`, shows: waits},
+	{number: unix.SYS_IO_URING_ENTER, name: "io_uring_enter with a pending poll", before: withPipe + withUring, do: `submit(6, r, 0, 0, 0, 1); call(ring, 1)`, unproven: true, shows: func(s *scripted, d dumped) bool { return len(s.file(d, "ring").Ring.Polls) == 1 }},
+	{number: unix.SYS_IO_URING_ENTER, name: "io_uring_enter with madvise", before: withMapped + withUring, do: `submit(25, -1, 0, at, 4 * PAGE, 10); call(ring, 1, 1, 1)`, unproven: true, shows: mappingHas(func(m image.Mapping) bool { return m.Flags&image.FlagDontFork != 0 })},
 }
 
 // After each call that marks lists, the fast path gives the same image as a full dump.

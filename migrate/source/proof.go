@@ -11,7 +11,6 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
 	"github.com/pagurus-project/pagurus/migrate/internal/process/tracee"
-	"github.com/pagurus-project/pagurus/migrate/internal/state/mm"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/task"
 	"github.com/pagurus-project/pagurus/parasite"
 )
@@ -95,13 +94,12 @@ func (t *processTree) observe() []kind.Held {
 	held := make([]kind.Held, len(t.processes))
 	_ = kind.InParallel(len(held), func(i int) error { // never fails
 		p := t.processes[i]
-		seen := t.dump.Witness.ObserveParked(p.PID)
-		held[i] = kind.Held{PID: p.PID, Memory: p.Mem, Seen: seen}
-		if !mm.HasRings(t.dump, p.PID) {
-			held[i].Baseline = t.dump.Witness.Proven(p.PID, seen)
-		}
+		held[i] = kind.Held{PID: p.PID, Memory: p.Mem, Seen: t.dump.Witness.ObserveParked(p.PID)}
 		return nil
 	})
+	for i := range held {
+		lifecycle.Prove(t.dump, &held[i])
+	}
 	return held
 }
 

@@ -212,8 +212,8 @@ func (s *scripted) takeBaseline(h *Host) {
 	s.must(task.NoteIDs(ctx, m.dump, m.pids()))
 	s.must(mm.RefreshSpaces(m.dump, m.pids()))
 	for _, pid := range m.pids() {
-		if w := m.dump.Witness; w.Proven(pid, w.Observe(pid)) == nil {
-			s.t.Fatalf("process %d is not proven right after its baseline; blockers: %v", pid, m.dump.Blockers)
+		if _, miss := m.dump.Witness.Prove(pid, m.dump.Witness.Observe(pid)); miss != "" {
+			s.t.Fatalf("right after its baseline, process %d %s; blockers: %v", pid, miss, m.dump.Blockers)
 		}
 	}
 }
@@ -329,7 +329,8 @@ func TestVerifyChecksBaseline(t *testing.T) {
 			s.run(`must(37, HOUR); os.kill(pid, 12); NR = 35; block(seconds(HOUR))`) // alarm, nanosleep
 			var want error
 			if w := s.m.dump.Witness; spoil != nil {
-				spoil(w.Proven(s.pid, w.Observe(s.pid)).Process)
+				baseline, _ := w.Prove(s.pid, w.Observe(s.pid))
+				spoil(baseline.Process)
 				want = kind.ErrInexact
 			}
 			s.m.dump.Verify = true
@@ -353,5 +354,24 @@ func TestRingVoidsMarks(t *testing.T) {
 	s.must(mm.RefreshSpaces(s.m.dump, s.m.pids())) // as before each freeze
 	if s.m.tree.countLives().Marked {
 		t.Error("the marks still count")
+	}
+}
+
+func TestMissIsNamed(t *testing.T) {
+	h := newProvingHost(t)
+	for do, cause := range map[string]string{
+		`must(123, 7); must(157, 38, 1)`:    "called setfsgid",
+		`must(135, 0)`:                      "called system call 135",
+		`must(38, 1, seconds(60, HOUR))`:    "has an interval timer on a CPU clock",
+		`signal.signal(10, signal.SIG_IGN)`: "has a changed limit, signal action or other setting",
+	} {
+		t.Run(cause, func(t *testing.T) {
+			s := startScripted(t)
+			s.takeBaseline(h)
+			s.run(do)
+			if _, err := s.dump(); err != nil || !slices.Equal(s.m.tree.misses, []migrate.FastPathMiss{{PID: s.pid, Cause: cause}}) {
+				t.Errorf("after %s: %v, %v; want %q", do, s.m.tree.misses, err, cause)
+			}
+		})
 	}
 }

@@ -154,7 +154,7 @@ func (m *Migration) noteForeignMappings() {
 func (m *Migration) noteOwnMappings() error {
 	for _, pid := range m.pids() {
 		for _, s := range m.storage.senders() {
-			if err := s.NoteMappings(pid); err != nil && !kind.IsGone(err) {
+			if err := s.NoteMappings(pid, func(ring uint64) bool { return uring.IsIdle(m.dump, pid, ring) }); err != nil && !kind.IsGone(err) {
 				return err
 			}
 		}
@@ -191,11 +191,8 @@ func (m *Migration) surveyFiles(ctx context.Context, s *precopy.Survey, final bo
 	if m.storage.surveyed = time.Now(); m.storage.mirror == nil {
 		return nil
 	}
-	allowed, untraced := silenceTimeout, uring.InUse(m.dump, m.pids())
+	allowed := silenceTimeout
 	for _, sender := range m.storage.senders() {
-		if untraced {
-			sender.Untraced()
-		}
 		if final && m.config.Options.Verify {
 			sender.CompareAll()
 		}

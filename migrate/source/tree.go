@@ -57,7 +57,8 @@ type processTree struct {
 	seizures int // counts the calls of seizeFrozen
 	frozenAt time.Time
 
-	provenCount int // of the processes in the last image
+	misses      []migrate.FastPathMiss // of the last dump
+	provenCount int                    // of the processes in the last image
 
 	otherKernel bool // the destination may have another vDSO
 }

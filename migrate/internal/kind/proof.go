@@ -1,6 +1,7 @@
 package kind
 
 import (
+	"cmp"
 	"context"
 	"io"
 	"slices"
@@ -19,6 +20,7 @@ import (
 // A Baseline is the settings of a process at an earlier stop.
 type Baseline struct {
 	Process  *image.Process // nil if its settings cannot be proven
+	miss     string         // the cause, in that case
 	warnings []migrate.Finding
 	evidence evidence
 }
@@ -38,6 +40,7 @@ type Held struct {
 	Memory   io.ReaderAt       // needed without a Target
 	Seen     *Observation      // nil without a Witness
 	Baseline *Baseline         // nil unless Seen proves it
+	Miss     string            // why it does not: see [migrate.FastPathMiss]
 }
 
 // HeldBy describes processes that ptrace has stopped and that are dumped in full.
@@ -57,13 +60,32 @@ func (h *Held) View() procfs.Process {
 	return StoppedProcess(h.Target)
 }
 
-// Proven returns the baseline of a process if an observation proves that it still holds, or nil.
-func (w *Witness) Proven(pid int, o *Observation) *Baseline {
-	if !w.HasBaseline(pid) || o == nil || o.Unusual || o.evidence() != w.of(pid).baseline.evidence {
-		return nil
+// Prove returns the baseline of a process if an observation proves that it still holds, and otherwise the cause.
+func (w *Witness) Prove(pid int, o *Observation) (_ *Baseline, miss string) {
+	switch p := w.of(pid); {
+	case w == nil:
+		return nil, "is on a host without the fast path"
+	case p == nil:
+		return nil, "shares its tables, or cannot be observed"
+	case o == nil:
+		return nil, missUnobserved
+	case o.Unusual != "":
+		return nil, o.Unusual
+	case p.baseline == nil:
+		return nil, "is new"
+	case p.baseline.Process == nil:
+		return nil, p.baseline.miss
+	case o.evidence() == p.baseline.evidence:
+		return p.baseline, ""
+	case o.evidence().marks != p.baseline.evidence.marks:
+		return nil, "called " + cmp.Or(w.marks.FirstCall(p.kernelPID), "an unknown system call")
+	case len(o.Threads) != len(p.baseline.Process.Threads):
+		return nil, "has lost or gained a thread"
 	}
-	return w.of(pid).baseline
+	return nil, "has a changed limit, signal action or other setting"
 }
+
+const missUnobserved = "has a thread that has exited or did not stop"
 
 // HasBaseline reports whether the settings of a process may turn out to be proven.
 func (w *Witness) HasBaseline(pid int) bool {
@@ -85,7 +107,7 @@ func (w *Witness) BaselineThreads() (n int) {
 // changed but have stayed the same since the previous call. A process that keeps changing them is left alone.
 func (w *Witness) WantsBaseline(pid int) bool {
 	o := w.Observe(pid)
-	if o == nil || o.Unusual {
+	if o == nil || o.Unusual != "" {
 		return false
 	}
 	p, now := w.of(pid), o.evidence()
@@ -95,22 +117,22 @@ func (w *Witness) WantsBaseline(pid int) bool {
 }
 
 // TakeBaseline stores the settings of a stopped process. read dumps them into the only process of a new image, and
-// reports whether they can be proven. Its findings do not count: a process with a blocker gets no baseline.
-func (d *TreeDump) TakeBaseline(target *parasite.Process, read func(*TreeDump, Held) (bool, error)) error {
+// returns why they cannot be proven, or "". Its findings do not count: a process with a blocker gets no baseline.
+func (d *TreeDump) TakeBaseline(target *parasite.Process, read func(*TreeDump, Held) (miss string, err error)) error {
 	pid := target.PID()
 	p, before := d.Witness.of(pid), d.Witness.ObserveParked(pid)
 	if p == nil {
 		return nil
 	}
-	p.baseline = &Baseline{}
-	if before == nil || before.Unusual {
+	p.baseline = &Baseline{miss: missUnobserved}
+	if before == nil || before.Unusual != "" {
 		return nil
 	}
 	apart := *d
 	apart.Findings, apart.ForBaseline = &Findings{}, true
 	apart.BeginImage()
 	apart.Image.Processes = make([]image.Process, 1)
-	provable, err := read(&apart, Held{PID: pid, Target: target, Seen: before})
+	miss, err := read(&apart, Held{PID: pid, Target: target, Seen: before})
 	after := d.Witness.ObserveParked(pid)
 	if after == nil {
 		return err
@@ -118,8 +140,9 @@ func (d *TreeDump) TakeBaseline(target *parasite.Process, read func(*TreeDump, H
 	for k := range p.ours {
 		p.ours[k] += after.Marks[k] - before.Marks[k]
 	}
-	p.baseline.evidence = before.evidence()
-	if err == nil && provable && len(apart.Blockers) == 0 && after.Settings == before.Settings {
+	p.baseline.evidence, p.baseline.miss = before.evidence(), cmp.Or(miss, "changed while its settings were read")
+	_ = d.Witness.marks.ForgetFirstCall(p.kernelPID) // it serves only the report
+	if err == nil && miss == "" && len(apart.Blockers) == 0 && after.Settings == before.Settings {
 		p.baseline.Process, p.baseline.warnings = &apart.Image.Processes[0], apart.Warnings
 	}
 	return err

@@ -47,7 +47,7 @@ func sumMeasured(each []migrate.Measured) (sum migrate.Measured) {
 	return sum
 }
 
-// sumPhases returns the times of the slowest member with the process counts of all.
+// sumPhases returns the times of the slowest member with the process counts and fast-path misses of all.
 func sumPhases(slowest map[string]float64, each []map[string]float64) map[string]float64 {
 	sum := maps.Clone(slowest)
 	for _, key := range []string{migrate.KeyProven, migrate.KeyDumped} {
@@ -57,6 +57,7 @@ func sumPhases(slowest map[string]float64, each []map[string]float64) map[string
 		sum[key] = 0
 		for _, phases := range each {
 			sum[key] += phases[key]
+			migrate.AddMisses(sum, migrate.MissesIn(phases))
 		}
 	}
 	return sum

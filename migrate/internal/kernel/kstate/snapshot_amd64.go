@@ -23,9 +23,8 @@ type Snapshot struct {
 	Pending bool
 	// HasChildren says that some thread has a child, which may be a zombie.
 	HasChildren bool
-	// Unusual says that the process is stopping or exiting, has an interval timer on a CPU clock, or has a
-	// thread that uses io_uring, syscall user dispatch or segment selectors.
-	Unusual bool
+	// Unusual names a state that the snapshot does not describe in full, or is empty.
+	Unusual string
 	// UsesRing says that some thread uses io_uring, whose requests are not system calls.
 	UsesRing bool
 

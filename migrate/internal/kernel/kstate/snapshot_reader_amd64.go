@@ -175,8 +175,14 @@ func (l *snapshotLayout) decodeThread(s *Snapshot, r record, clock kernelClock) 
 	s.Pending = s.Pending || state.word(statePending) != 0
 	s.HasChildren = s.HasChildren || state.word(stateChildren) != state.word(stateChildrenOfSelf) // an empty list points to itself
 	s.UsesRing = s.UsesRing || state.word(stateRing) != 0
-	s.Unusual = s.Unusual || s.UsesRing || state.word(stateSelectors)|state.word(stateSyscallWork)&workUserDispatch != 0 ||
-		state.word(stateXSaveBytes) > uint64(len(t.XSave))
+	switch {
+	case state.word(stateSelectors) != 0:
+		s.Unusual = "uses segment selectors"
+	case state.word(stateSyscallWork)&workUserDispatch != 0:
+		s.Unusual = "uses syscall user dispatch"
+	case state.word(stateXSaveBytes) > uint64(len(t.XSave)):
+		s.Unusual = "uses AMX"
+	}
 	return t
 }
 
@@ -191,7 +197,11 @@ func decodeProcess(s *Snapshot, r record, clock kernelClock) {
 	s.Cwd = PathID{r.word(processCwdMount), r.word(processCwd)}
 	s.Pending = s.Pending || r.word(processPending) != 0
 	cpuTimers := r.word(processProfTimer) | r.word(processProfInterval) | r.word(processVirtualTimer) | r.word(processVirtualInterval) // a disarmed timer keeps its interval
-	s.Unusual = s.Unusual || r.word(processFlags)&(signalStopped|signalGroupExit)|r.word(processStopping)|cpuTimers != 0
+	if r.word(processFlags)&(signalStopped|signalGroupExit)|r.word(processStopping) != 0 {
+		s.Unusual = "is stopped or exiting"
+	} else if cpuTimers != 0 {
+		s.Unusual = "has an interval timer on a CPU clock"
+	}
 	s.RealTimer = RealTimer{
 		Armed: r.word(processTimerState)&1 != 0, Expires: clock.time(int64(r.word(processTimerEnds))), Interval: time.Duration(r.word(processTimerInterval)),
 	}

@@ -179,6 +179,7 @@ func TestEveryNumber(t *testing.T) {
 	want := map[int]Counts{
 		unix.SYS_MMAP: onlyMappings, unix.SYS_MUNMAP: onlyMappings, unix.SYS_MPROTECT: onlyMappings, unix.SYS_BRK: onlyMappings,
 		unix.SYS_MREMAP: allMemory, unix.SYS_MADVISE: allMemory, unix.SYS_IOCTL: allKinds, unix.SYS_PRCTL: allKinds,
+		unix.SYS_MLOCK: onlyMappings, unix.SYS_MUNLOCK: onlyMappings, unix.SYS_IO_URING_ENTER: allMemory,
 	}
 	const uretprobe, uprobe = 335, 336 // seccomp does not apply to them
 	for number := range 2 * callLimit {
@@ -235,7 +236,7 @@ func TestArguments(t *testing.T) {
 		{"TIOCNOTTY", ioctl(unix.TIOCNOTTY), allKinds},
 		{"unknown ioctl that ends like TCGETS", ioctl(1<<16 | unix.TCGETS), allKinds},
 		{"argument of another call's variant", []int{unix.SYS_PRCTL, 0x7fff, unix.TCGETS, unix.MADV_DONTNEED, unix.MAP_SHARED}, allKinds},
-		{"unlisted call", []int{unix.SYS_UMASK, 0o22}, allKinds},
+		{"unlisted call", []int{unix.SYS_SETFSGID, 0o22}, allKinds},
 		{"harmless number above the limit", []int{callLimit + unix.SYS_GETPID}, allKinds},
 		{"harmless number with high bits", []int{high | unix.SYS_GETPID}, allKinds},
 		{"x32 number", []int{x32 | unix.SYS_GETPID}, allKinds},
@@ -279,7 +280,7 @@ func TestI386CallMarksEverything(t *testing.T) {
 func TestThreadsCountForTheirProcess(t *testing.T) {
 	w, c := watchChild(t)
 	const threads, times = 8, 5000
-	got := during(t, w, c, func() { c.run(t, "threads", threads, times, unix.SYS_UMASK, 0o22, 0, 0, 0, 0, 0) })
+	got := during(t, w, c, func() { c.run(t, "threads", threads, times, unix.SYS_SETFSGID, 0o22, 0, 0, 0, 0, 0) })
 	if got[Settings] != threads*times {
 		t.Errorf("%d calls in %d threads mark %v", threads*times, threads, got)
 	}
@@ -288,7 +289,7 @@ func TestThreadsCountForTheirProcess(t *testing.T) {
 func TestProcessesAreCountedApart(t *testing.T) {
 	w, c := watchChild(t)
 	other := startChild(t)
-	umask := func() { other.call(t, unix.SYS_UMASK, 0o22) }
+	umask := func() { other.call(t, unix.SYS_SETFSGID, 0o22) }
 	if got := during(t, w, c, umask); got != nothing {
 		t.Errorf("a call of an unwatched process marks %v", got)
 	}
@@ -326,7 +327,7 @@ func TestSkippedRunMarksEverything(t *testing.T) {
 
 func TestAddAndRemove(t *testing.T) {
 	w, c := watchChild(t)
-	c.call(t, unix.SYS_UMASK, 0o22)
+	c.call(t, unix.SYS_SETFSGID, 0o22)
 	if err := w.Add(c.pid); !errors.Is(err, ebpf.ErrKeyExist) {
 		t.Errorf("a second Add: %v", err)
 	}
@@ -336,7 +337,7 @@ func TestAddAndRemove(t *testing.T) {
 	if err := w.Remove(c.pid); err != nil {
 		t.Fatal(err)
 	}
-	c.call(t, unix.SYS_UMASK, 0o22)
+	c.call(t, unix.SYS_SETFSGID, 0o22)
 	if _, err := w.Counts(c.pid); !errors.Is(err, ebpf.ErrKeyNotExist) {
 		t.Errorf("Counts after Remove: %v", err)
 	}
@@ -361,9 +362,9 @@ func TestCloseDetaches(t *testing.T) {
 	if _, err := w.Counts(c.pid); err == nil {
 		t.Error("Counts succeeds after Close")
 	}
-	c.call(t, unix.SYS_UMASK, 0o22)
-	var got Counts
-	if err := counts.Lookup(c.pid, &got); err != nil || got != nothing {
+	c.call(t, unix.SYS_SETFSGID, 0o22)
+	var got entry
+	if err := counts.Lookup(c.pid, &got); err != nil || got.Counts != nothing {
 		t.Errorf("a call after Close marks %v, %v", got, err)
 	}
 }

@@ -67,6 +67,7 @@ func table() []byte {
 //	else if (nr == -1) return 0; // rt_sigreturn, or a call that was skipped
 //	else kinds = nr >= callLimit ? everything : the first variant that matches, or table[nr];
 //	for each kind in kinds: counts[kind]++;
+//	if (kinds has Settings && !counts->first) counts->first = nr + 1;
 //
 // in which a failed read marks everything.
 func (l *Layout) load(watched *ebpf.Map) (*ebpf.Program, error) {
@@ -105,6 +106,7 @@ func (l *Layout) load(watched *ebpf.Map) (*ebpf.Program, error) {
 		asm.JEq.Imm(asm.R0, 0, "out"),
 		asm.Mov.Reg(counts, asm.R0),
 		asm.Mov.Imm(kinds, int32(everything)),
+		asm.Mov.Imm(number, callLimit),
 		asm.FnGetCurrentTask.Call(),
 	}
 	all = append(all, read(asm.R0, l.status, asm.Word)...)
@@ -134,6 +136,15 @@ func (l *Layout) load(watched *ebpf.Map) (*ebpf.Program, error) {
 			asm.Mov.Imm(asm.R0, 1),
 			asm.AddAtomic.Mem(counts, asm.R0, asm.DWord, int16(8*k)))
 	}
-	all = append(all, asm.Ja.Label("out").WithSymbol(label("kind", int(kindCount))), asm.Mov.Imm(asm.R0, 0).WithSymbol("out"), asm.Return())
+	const first = 8 * int16(kindCount)
+	all = append(all,
+		asm.And.Imm(kinds, 1<<Settings).WithSymbol(label("kind", int(kindCount))),
+		asm.JEq.Imm(kinds, 0, "out"),
+		asm.LoadMem(asm.R0, counts, first, asm.DWord),
+		asm.JNE.Imm(asm.R0, 0, "out"),
+		asm.Add.Imm(number, 1),
+		asm.StoreMem(counts, first, number, asm.DWord),
+		asm.Mov.Imm(asm.R0, 0).WithSymbol("out"),
+		asm.Return())
 	return ebpf.NewProgram(&ebpf.ProgramSpec{Name: "pagurus_marks", Type: ebpf.RawTracepoint, License: "Dual MIT/GPL", Instructions: all})
 }

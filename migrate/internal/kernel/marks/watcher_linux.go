@@ -28,6 +28,12 @@ const everything Kinds = 1<<kindCount - 1
 // Counts says how many calls of a process have marked each kind.
 type Counts [kindCount]uint64
 
+// An entry is the map's value for one process.
+type entry struct {
+	Counts Counts
+	First  uint64 // 1 + the number of the first call that has marked the settings, or 0
+}
+
 // A Watcher counts the calls of some processes. It may be used from any goroutine.
 type Watcher struct {
 	counts  *ebpf.Map
@@ -47,7 +53,7 @@ const mostProcesses = 4096
 // Watch attaches the program. The caller needs CAP_BPF and CAP_PERFMON.
 func (l *Layout) Watch() (_ *Watcher, err error) {
 	w := &Watcher{}
-	w.counts, err = ebpf.NewMap(&ebpf.MapSpec{Name: "pagurus_marks", Type: ebpf.Hash, KeySize: 4, ValueSize: 8 * uint32(kindCount), MaxEntries: mostProcesses})
+	w.counts, err = ebpf.NewMap(&ebpf.MapSpec{Name: "pagurus_marks", Type: ebpf.Hash, KeySize: 4, ValueSize: 8 * uint32(kindCount+1), MaxEntries: mostProcesses})
 	if err != nil {
 		return nil, fmt.Errorf("creating the BPF map for system call marks: %w", err)
 	}
@@ -64,7 +70,7 @@ func (l *Layout) Watch() (_ *Watcher, err error) {
 
 // Add starts counting for a process, by its ID in the initial PID namespace.
 func (w *Watcher) Add(pid uint32) error {
-	return w.counts.Update(pid, Counts{}, ebpf.UpdateNoExist)
+	return w.counts.Update(pid, entry{}, ebpf.UpdateNoExist)
 }
 
 // Remove stops counting for a process.
@@ -75,7 +81,8 @@ func (w *Watcher) Remove(pid uint32) error { return w.counts.Delete(pid) }
 // The kernel skips the program on a CPU where an earlier run has not finished, which can happen if tracepoints
 // are preemptible. The skipped call is unknown, so it marks everything in every process.
 func (w *Watcher) Counts(pid uint32) (c Counts, err error) {
-	if err := w.counts.Lookup(pid, &c); err != nil {
+	var e entry
+	if err := w.counts.Lookup(pid, &e); err != nil {
 		return c, err
 	}
 	stats, err := w.program.Stats()
@@ -83,9 +90,27 @@ func (w *Watcher) Counts(pid uint32) (c Counts, err error) {
 		return c, err
 	}
 	for k := range c {
-		c[k] += stats.RecursionMisses
+		c[k] = e.Counts[k] + stats.RecursionMisses
 	}
 	return c, nil
+}
+
+// FirstCall names the first call that has marked the settings since ForgetFirstCall, or returns "".
+func (w *Watcher) FirstCall(pid uint32) string {
+	var e entry
+	if w.counts.Lookup(pid, &e) != nil || e.First == 0 {
+		return ""
+	}
+	return nameOf(e.First - 1)
+}
+
+// ForgetFirstCall needs a stopped process, because it rewrites the counts.
+func (w *Watcher) ForgetFirstCall(pid uint32) error {
+	var e entry
+	if err := w.counts.Lookup(pid, &e); err != nil {
+		return err
+	}
+	return w.counts.Update(pid, entry{Counts: e.Counts}, ebpf.UpdateExist)
 }
 
 // Close detaches the program.

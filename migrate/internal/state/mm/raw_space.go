@@ -56,7 +56,7 @@ func stampOf(seen *kind.Observation) spaceStamp {
 func rememberSpace(d *kind.TreeDump, p procfs.Process, seen *kind.Observation) (rawSpace, error) {
 	delete(MappingsOf(d).stamped, p.PID)
 	s, err := readSpace(d, p)
-	if err == nil && seen != nil && !slices.ContainsFunc(s.vmas, func(v procfs.VMA) bool { return v.Name == RingName }) {
+	if err == nil && seen != nil && !seen.UsesRing && !slices.ContainsFunc(s.vmas, func(v procfs.VMA) bool { return v.Name == RingName }) {
 		MappingsOf(d).stamped[p.PID] = stampedSpace{s, stampOf(seen)}
 	}
 	return s, err

@@ -40,7 +40,7 @@ func setRingsAside(d *kind.TreeDump, pid int, vmas []procfs.VMA, flags map[uint6
 	return others
 }
 
-// HasRings reports whether a process had AIO, io_uring or packet rings when its mappings were last read.
+// HasRings reports whether a process had AIO or packet rings when its mappings were last read.
 func HasRings(d *kind.TreeDump, pid int) bool {
-	return MappingsOf(d).rings[pid] || len(RingMappings(d, pid))+len((*socketMappings(d))[pid]) > 0
+	return MappingsOf(d).rings[pid] || len((*socketMappings(d))[pid]) > 0
 }

@@ -18,15 +18,27 @@ import (
 
 // A process whose settings are proven (kind.Baseline) is dumped from a snapshot, without ptrace.
 
-// CanProve reports whether snapshots can stand in for later dumps of a process whose settings were just
-// read through ptrace. As a check of this kernel, the snapshot of the same stop must give the same registers.
-func CanProve(d *kind.TreeDump, p *image.Process, h kind.Held) bool {
-	if p.JobStopped || p.Leader != nil || p.XFeatures != 0 || len(p.Timers) > 0 || len(p.Threads) != len(h.Seen.Threads) {
-		return false
+// WhyUnprovable returns "" if snapshots can stand in for later dumps of a process whose settings were just read.
+func WhyUnprovable(d *kind.TreeDump, p *image.Process, h kind.Held) string {
+	switch {
+	case p.JobStopped || p.Leader != nil:
+		return "is stopped, or its main thread has exited"
+	case p.XFeatures != 0:
+		return "uses AMX"
+	case len(p.Timers) > 0:
+		return "has POSIX timers"
+	case len(p.Threads) != len(h.Seen.Threads):
+		return "has io_uring or other kernel threads"
+	case slices.ContainsFunc(p.IntervalTimers, func(t image.IntervalTimer) bool { return t.Which != unix.ITIMER_REAL }):
+		return "has an interval timer on a CPU clock"
+	case !agreesWithPtrace(d, p, h):
+		return "has registers that BPF cannot read on this kernel"
 	}
-	if slices.ContainsFunc(p.IntervalTimers, func(t image.IntervalTimer) bool { return t.Which != unix.ITIMER_REAL }) {
-		return false
-	}
+	return ""
+}
+
+// agreesWithPtrace compares the snapshot with the registers that were read in the same stop.
+func agreesWithPtrace(d *kind.TreeDump, p *image.Process, h kind.Held) bool {
 	var xstate []byte
 	return !slices.ContainsFunc(p.Threads, func(t image.Thread) bool {
 		state := h.Seen.Threads[t.TID]

@@ -39,6 +39,8 @@ func dumpRing(d *kind.ProcessDump, o *kind.OpenFile, f *image.File) error {
 		refuse(d, o, f, withoutRing, "with "+strings.Join(s.Unsupported, " and ")+", which cannot be migrated")
 	case len(s.Waiting) > 0:
 		refuse(d, o, f, "try again after the requests complete, or "+withoutRing, "with pending requests that cannot be migrated: "+tally(s.Waiting))
+	case d.Baseline != nil && !isIdle(s.RingState):
+		return fmt.Errorf("%w: %v has just become busy", kind.ErrTryAgain, o)
 	case s.busy():
 		refuse(d, o, f, "try again after the requests complete", fmt.Sprintf("with %d requests that did not complete within %v", s.InFlight-len(s.Polls), requestsTake))
 	default:

@@ -44,11 +44,6 @@ func (s *snapshot) busy() bool {
 	return len(s.Waiting)+len(s.Unsupported) == 0 && (s.InFlight != len(s.Polls) || s.unconsumed)
 }
 
-// InUse reports whether one of the processes had a ring mapped when its mappings were last read.
-func InUse(d *kind.TreeDump, pids []int) bool {
-	return slices.ContainsFunc(pids, func(pid int) bool { return len(mm.RingMappings(d, pid)) > 0 })
-}
-
 // eachRing calls f with a duplicate of each ring that one of the processes both maps and has open.
 func eachRing(d *kind.TreeDump, pids []int, f func(inode uint64, at kind.Place, fd int) error) error {
 	seen := make(map[uint64]bool)

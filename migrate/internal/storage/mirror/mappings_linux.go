@@ -41,15 +41,16 @@ func (s *Sender) Volatile(key writetrack.Key, ranges extent.Set) {
 }
 
 // NoteMappings records the mappings that a process made before tracking began. It is
-// called for each process of the tree, while all are stopped, before the first round.
-func (s *Sender) NoteMappings(pid int) error {
+// called for each process of the tree, while all are stopped, before the first round. idle reports
+// whether the io_uring instance with an inode has no request that the tracker has missed.
+func (s *Sender) NoteMappings(pid int, idle func(ring uint64) bool) error {
 	p := procfs.Process{PID: pid}
 	vmas, err := p.Maps()
 	if err != nil {
 		return err
 	}
 	for _, v := range vmas {
-		if v.Name == "anon_inode:[io_uring]" {
+		if v.Name == "anon_inode:[io_uring]" && !idle(v.Inode) {
 			s.untraced = true
 		}
 		if !v.Shared || v.Inode == 0 {

@@ -39,7 +39,7 @@ type tracking struct {
 	blind      bool // for good
 
 	began      time.Time
-	untraced   bool // see Untraced
+	untraced   bool // the tree may write without a system call, so each round compares every file that has changed since the start
 	unnotified bool // in this round: see writetrack.Changes
 }
 
@@ -104,10 +104,6 @@ func (s *Sender) CompareAll() {
 		}
 	}
 }
-
-// Untraced says that the process can write without a system call, through io_uring. From now on,
-// every round compares the whole of each file that has changed since the Sender was created.
-func (s *Sender) Untraced() { s.untraced = true }
 
 // Unsettled reports whether AIO may be in flight to a mirrored file.
 func (s *Sender) Unsettled() bool {

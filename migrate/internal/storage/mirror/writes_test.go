@@ -96,7 +96,7 @@ func (p *pair) startWriter(program string, seed int, ways string) (finish func()
 		return nil
 	}
 	await("ready")
-	must(t, p.sender.NoteMappings(cmd.Process.Pid))
+	must(t, p.sender.NoteMappings(cmd.Process.Pid, func(uint64) bool { return true }))
 	return func() []string {
 		must(t, os.WriteFile(control+"/stop", nil, 0o600))
 		return await("done")

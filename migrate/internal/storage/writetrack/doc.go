@@ -18,7 +18,8 @@
 //	mprotect, mremap, MADV_REMOVE, ...        Altered
 //	link, inode flags                         Unnotified
 //	an unknown ioctl                          Devices
-//	io_uring, mounts, loop devices, ...       Untraced
+//	new rings, mounts, loop devices, ...      Untraced
+//	io_uring requests but harmlessRequests    Untraced, by a third program
 //	32-bit calls; calls after lastReviewed    LostMappings
 //	any other                                 nothing: it modifies no file, or inotify reports it
 //

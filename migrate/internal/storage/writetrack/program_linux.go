@@ -111,6 +111,9 @@ func (a *assembler) exit() {
 			a.emit(asm.JEq.Imm(asm.R9, number, label))
 		}
 	}
+	if !a.seesRequests {
+		a.emit(asm.JEq.Imm(asm.R9, unix.SYS_IO_URING_ENTER, "untraced"))
+	}
 	a.emit(asm.JSLT.Imm(asm.R8, 0, "exit"), asm.JEq.Imm(asm.R9, unix.SYS_TRUNCATE, "plain"), asm.JEq.Imm(asm.R9, unix.SYS_CREAT, "emptied"))
 	for number := range openFlagsArgument {
 		a.emit(asm.JEq.Imm(asm.R9, number, fmt.Sprint("open", number)))

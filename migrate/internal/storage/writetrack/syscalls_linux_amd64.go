@@ -26,7 +26,7 @@ var unnotifiedCalls = []int32{unix.SYS_LINK, unix.SYS_LINKAT, sysFileSetattr}
 
 // untracedCalls have the kernel write to files, at once or later, without a call that names them.
 var untracedCalls = []int32{
-	unix.SYS_IO_URING_SETUP, unix.SYS_IO_URING_ENTER, unix.SYS_IO_URING_REGISTER, unix.SYS_PROCESS_MADVISE,
+	unix.SYS_IO_URING_SETUP, unix.SYS_IO_URING_REGISTER, unix.SYS_PROCESS_MADVISE,
 	unix.SYS_MOUNT, unix.SYS_FSMOUNT, unix.SYS_ACCT, unix.SYS_QUOTACTL, unix.SYS_QUOTACTL_FD,
 }
 

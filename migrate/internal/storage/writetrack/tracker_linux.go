@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"runtime"
+	"slices"
 	"sync"
 	"time"
 
@@ -78,6 +79,7 @@ type Tracker struct {
 	seeks                   *ebpf.Map // counts of lseek calls, by struct file
 	calls                   *ebpf.Map // events of calls in progress, by thread
 	attached                []attachment
+	seesRequests            bool // of io_uring
 	mounts                  mounts
 	counted                 [counterCount]uint64 // at the last Take
 	stop                    chan struct{}
@@ -141,7 +143,8 @@ func (t *Tracker) start(types *btf.Spec, cgroups []string) (err error) {
 	if t.reader, err = ringbuf.NewReader(t.ring); err != nil {
 		return err
 	}
-	t.reader.SetDeadline(time.Unix(1, 0))                                  // never wait
+	t.reader.SetDeadline(time.Unix(1, 0)) // never wait
+	t.seesRequests = slices.ContainsFunc(requestTracepoints, func(name string) bool { return t.attach(types, name, (*assembler).request) == nil })
 	if err := t.attach(types, "sys_exit", (*assembler).exit); err != nil { // first, as it removes what the other records
 		return err
 	}
