@@ -14,6 +14,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/e2e/testbed"
 	"github.com/pagurus-project/pagurus/lab"
+	"github.com/pagurus-project/pagurus/migrate"
 )
 
 // A comparison measures scenarios on this tree, a baseline and CRIU, in turn.
@@ -35,6 +36,9 @@ type sample struct {
 	began    time.Time     // of the downtime
 	work     work          // zero unless the engine is metered
 	earlier  time.Duration // the longest stop before the freeze
+	waited   time.Duration // the longest wait of a client; 0: not measured
+	lost     time.Duration // see scenario.lost
+	misses   []migrate.FastPathMiss
 	phases   map[string]float64
 	estimate float64 // the engine's, divided by the downtime that it reports; 0: none
 }
@@ -131,7 +135,7 @@ func (c *comparison) measure(ctx context.Context, s *scenario, current, baseline
 			}
 		}
 		traces := ""
-		if c.traces != "" {
+		if c.traces != "" && s.profile == "" {
 			traces = filepath.Join(c.traces, s.key)
 		}
 		if err := s.try(ctx, current, &r.current, mover(slices.Concat(s.flags, s.newFlags), traces)); err != nil {
@@ -160,6 +164,9 @@ func (c *comparison) measureWork(ctx context.Context, r *result, current, baseli
 	return r.try(ctx, current, &r.currentWork, metered(mover(slices.Concat(r.flags, r.newFlags), "")))
 }
 
+// retransmissionTakes lets a client whose packet was lost at the end of a move show its wait.
+const retransmissionTakes = 300 * time.Millisecond
+
 // An engine migrates a workload once.
 type engine func(context.Context, *trial, *testbed.Process) (sample, error)
 
@@ -167,15 +174,36 @@ type engine func(context.Context, *trial, *testbed.Process) (sample, error)
 func (s *scenario) try(ctx context.Context, bed *testbed.Bed, into *[]sample, migrate engine) (err error) {
 	t := &trial{Bed: bed}
 	defer func() { err = errors.Join(err, t.undo.Close()) }()
+	if s.profile != "" {
+		own, err := lab.Up(ctx, lab.Options{Hosts: 3, Bin: bed.Bin, Profile: s.profile})
+		if err != nil {
+			return err
+		}
+		t.Bed = &testbed.Bed{Lab: own, Bin: bed.Bin}
+		t.undo.Push("the lab", func() error { return own.Down(context.WithoutCancel(ctx)) })
+	}
 	p, err := s.start(ctx, t)
 	if err != nil {
 		return err
 	}
 	for range 2 {
-		got, err := migrate(ctx, t, p)
+		var got sample
+		var lost time.Duration
+		move := func() (err error) {
+			t.takeWaited()
+			got, err = migrate(ctx, t, p)
+			return err
+		}
+		if s.lost != nil {
+			lost, err = s.lost(ctx, t, move)
+		} else {
+			err = move()
+		}
 		if err != nil {
 			return err
 		}
+		<-time.After(retransmissionTakes)
+		got.lost, got.waited = lost, t.takeWaited()
 		*into = append(*into, got)
 	}
 	return nil
@@ -197,7 +225,7 @@ func mover(flags []string, traces string) engine {
 		if err != nil || r.Code != 0 {
 			return s, errors.Join(err, errors.New(r.Stderr))
 		}
-		s.phases, s.estimate = r.PhasesMS, r.EstimateMS/r.DowntimeMS
+		s.phases, s.estimate, s.misses = r.PhasesMS, r.EstimateMS/r.DowntimeMS, r.FastPathMisses
 		ctx, cancel := context.WithTimeout(ctx, time.Minute)
 		defer cancel()
 		err = testbed.Await(ctx, "the workload to run on "+to, func() (arrived bool, _ error) {

@@ -21,17 +21,17 @@ import (
 
 // The rows whose downtime comes from kernel state.
 var _ = register(
-	scenario{key: "small", name: "one thread, 1 MiB", target: 0.25, quick: true, local: true, start: subject("threads", 1)},
-	scenario{key: "threads", name: "200 threads that wake every 5 ms", target: 0.25, quick: true, local: true, start: subject("threads", 200)},
-	scenario{key: "processes", name: "50 processes", target: 0.15, quick: true, local: true, start: subject("processes", 50)},
-	scenario{key: "fds", name: "1,000 descriptors", target: 0.3, quick: true, local: true, start: subject("descriptors", 1000)},
+	scenario{key: "small", name: "one thread, 1 MiB", target: 1, quick: true, local: true, start: subject("threads", 1)},
+	scenario{key: "threads", name: "200 threads that wake every 5 ms", target: 1, quick: true, local: true, start: subject("threads", 200)},
+	scenario{key: "processes", name: "50 processes", target: 0.7, quick: true, local: true, start: subject("processes", 50)},
+	scenario{key: "fds", name: "1,000 descriptors", target: 0.5, quick: true, local: true, start: subject("descriptors", 1000)},
 	scenario{key: "fds10k", name: "10,000 descriptors", local: true, start: subject("descriptors", 10000)},
-	scenario{key: "tcp", name: "1,000 busy TCP connections", target: 0.25, flags: withService, start: busyConnections(1000, true)},
+	scenario{key: "tcp", name: "1,000 busy TCP connections", target: 0.6, flags: withService, start: busyConnections(1000, true)},
 	scenario{key: "tcp10k", name: "10,000 busy TCP connections", like: "tcp", times: 10, flags: withService, start: busyConnections(10000, true)},
 	scenario{key: "forwarded", name: "1,000 forwarded connections", like: "tcp", times: 1.5, start: busyConnections(1000, false)},
-	scenario{key: "redis", name: "Redis, 1 GB, 20 clients", target: 0.33, flags: withService, tools: []string{"redis-server", "redis-benchmark"}, start: startRedis},
-	scenario{key: "postgres", name: "PostgreSQL, 1 GB, 32 clients", target: 0.15, flags: withService, tools: []string{postgres("pgbench")}, start: startPostgres},
-	scenario{key: "jvm", name: "JVM, 200 threads", local: true, tools: []string{"java"}, start: startJVM},
+	scenario{key: "redis", name: "Redis, 1 GB, 20 clients", target: 0.6, flags: withService, tools: []string{"redis-server", "redis-benchmark"}, start: startRedis, lost: lostService},
+	scenario{key: "postgres", name: "PostgreSQL, 1 GB, 32 clients", target: 0.6, flags: withService, tools: []string{postgres("pgbench")}, start: startPostgres},
+	scenario{key: "jvm", name: "JVM, 200 threads", target: 0.6, local: true, tools: []string{"java"}, start: startJVM},
 	scenario{key: "reserved", name: "8 TiB reserved", local: true, start: subject("reserved", 8<<10)},
 	scenario{key: "mappings", name: "30,000 mappings", local: true, start: subject("mappings", 30000)},
 	scenario{key: "epoll", name: "500 stale epoll registrations", start: subject("epoll", 500)},
@@ -43,7 +43,9 @@ var _ = register(
 var withService = []string{"--with-address", service.Addr().String()}
 
 // serve gives host-a the service address for the trial.
-func (t *trial) serve(ctx context.Context) error {
+func (t *trial) serve(ctx context.Context) error { return t.serveAt(ctx, service) }
+
+func (t *trial) serveAt(ctx context.Context, service netip.Prefix) error {
 	if out, err := t.Command(ctx, "address", "add", service.String(), "--host", "host-a").CombinedOutput(); err != nil {
 		return fmt.Errorf("adding the service address: %w: %s", err, out)
 	}
@@ -55,7 +57,11 @@ func (t *trial) serve(ctx context.Context) error {
 
 // load runs clients until the trial ends, and fails it if they end earlier.
 func (t *trial) load(ctx context.Context, args ...string) error {
-	h, err := t.Lab.Host("client")
+	return t.background(ctx, "client", args...)
+}
+
+func (t *trial) background(ctx context.Context, host string, args ...string) error {
+	h, err := t.Lab.Host(host)
 	if err != nil {
 		return err
 	}
@@ -119,7 +125,11 @@ func startEcho(ctx context.Context, t *trial, at netip.Addr, connections int) (*
 		group.Go(func() {
 			time.Sleep(spacing * time.Duration(i))                           //nolint:forbidigo // spreads the clients' requests
 			for ; asking.Err() == nil && errs[i] == nil; time.Sleep(pause) { //nolint:forbidigo // paces the load
+				began := time.Now()
 				errs[i] = c.Ask()
+				t.mu.Lock()
+				t.waited = max(t.waited, time.Since(began))
+				t.mu.Unlock()
 			}
 		})
 	}
@@ -221,5 +231,5 @@ func startJVM(ctx context.Context, t *trial) (*testbed.Process, error) {
 	if err := os.WriteFile(source, []byte(javaProgram), 0o644); err != nil {
 		return nil, err
 	}
-	return t.launch(ctx, clocked("java", "-Xmx256m", "-XX:-UsePerfData", source, "$ASK")...)
+	return t.launch(ctx, clocked("java", "-Xmx256m", source, "$ASK")...)
 }

@@ -36,7 +36,7 @@ var memoryRows = []memoryRow{
 	{"hybrid", "longest stall (ms), one word a page, --mode hybrid", "≤ 0.1", longestStall(1, "--mode", "hybrid")},
 	{"converge-random", "longest stall (ms), whole pages, --auto-converge", "≤ 0.1", longestStall(pageWords, "--auto-converge")},
 	{"hybrid-random", "longest stall (ms), whole pages, --mode hybrid", "≤ 0.1", longestStall(pageWords, "--mode", "hybrid")},
-	{"copy", "whole move (ms), 1 GiB of random data", "≤ 0.7 of " + targetBaseline, copyTime},
+	{"copy", "whole move (ms), 1 GiB of random data", "≤ 0.7 of 5088287", copyTime},
 	{"redis", "Redis requests a second in pre-copy, against undisturbed", "≥ 0.8", redisThroughput},
 	{"agent", "peak agent memory (MiB) at 8 GiB, against 1 GiB", "≤ 1.5", func(ctx context.Context, current, _ *testbed.Bed) (float64, float64, error) {
 		reference, err := agentPeak(ctx, current.Bin, 1024)
@@ -182,29 +182,9 @@ func redisThroughput(ctx context.Context, bed, _ *testbed.Bed) (during, before f
 	if err != nil {
 		return 0, 0, err
 	}
-	client, err := t.Lab.Host("client")
-	if err != nil {
+	if before, _, err = t.redisRate(ctx, func() error { <-time.After(5 * time.Second); return nil }); err != nil {
 		return 0, 0, err
 	}
-	rate := func(while func() error) (float64, error) {
-		var counts [2]float64
-		var at [2]time.Time
-		for i, wait := range []func() error{func() error { return nil }, while} {
-			if err := wait(); err != nil {
-				return 0, err
-			}
-			info, err := client.Exec(ctx, "redis-cli", "-h", service.Addr().String(), "info", "stats")
-			_, count, _ := strings.Cut(info, "total_commands_processed:")
-			if _, scanErr := fmt.Sscan(count, &counts[i]); err != nil || scanErr != nil {
-				return 0, cmp.Or(err, scanErr)
-			}
-			at[i] = time.Now()
-		}
-		return (counts[1] - counts[0]) / at[1].Sub(at[0]).Seconds(), nil
-	}
-	if before, err = rate(func() error { <-time.After(5 * time.Second); return nil }); err != nil {
-		return 0, 0, err
-	}
-	during, err = rate(func() error { _, err := t.moveOnce(ctx, p); return err })
+	during, _, err = t.redisRate(ctx, func() error { _, err := t.moveOnce(ctx, p); return err })
 	return during, before, err
 }

@@ -21,6 +21,9 @@ func ranked(all []sample, value func(sample) time.Duration) (median, worst sampl
 func downtimeOf(s sample) time.Duration { return s.downtime }
 func earlierOf(s sample) time.Duration  { return s.earlier }
 
+// stallOf is the longest stop, whether it is the freeze or an earlier one.
+func stallOf(s sample) time.Duration { return max(s.downtime, s.earlier) }
+
 func medianMS(all []sample, value func(sample) time.Duration) float64 {
 	median, _ := ranked(all, value)
 	return ms(value(median))
@@ -39,7 +42,7 @@ func (r *result) series() []series {
 
 func printResults(out io.Writer, results []result) error {
 	fmt.Fprint(out, "Milliseconds, measured inside the workload. Phases are the engine's own, for the median migration.\n"+
-		"Ratios are to the baseline; their targets are upper limits, and apply if the baseline is "+targetBaseline+".\n"+
+		"Ratios compare the longest stop with the baseline's; their targets are upper limits, and apply if the baseline is "+targetBaseline+".\n"+
 		"\"earlier\" is the longest stop of 2 ms or more before the freeze. \"estimate\" is the predicted share of the downtime.\n\n")
 	t := tabwriter.NewWriter(out, 0, 0, 2, ' ', tabwriter.AlignRight)
 	fmt.Fprintf(t, "workload\tengine\tmedian\tworst\tratio\ttarget\t%s\tearlier\tof freeze\ttarget\testimate\t\n", strings.Join(phases, "\t"))
@@ -50,7 +53,7 @@ func printResults(out io.Writer, results []result) error {
 				name, earlierTarget = r.name, "1"
 			}
 			if i == 0 && len(r.baseline) > 0 {
-				toBaseline = ratio(medianMS(r.current, downtimeOf), medianMS(r.baseline, downtimeOf))
+				toBaseline = ratio(medianMS(r.current, stallOf), medianMS(r.baseline, stallOf))
 			}
 			if i == 0 && r.target > 0 {
 				target = fmt.Sprint(r.target)
@@ -71,6 +74,7 @@ func printResults(out io.Writer, results []result) error {
 		return err
 	}
 	for _, r := range results {
+		r.printExtras(out)
 		if i := slices.IndexFunc(results, func(other result) bool { return other.key == r.like }); i >= 0 {
 			fmt.Fprintf(out, "\n%s: %s times the downtime of %s (target: %v).\n",
 				r.name, ratio(medianMS(r.current, downtimeOf), medianMS(results[i].current, downtimeOf)), results[i].name, r.times)
@@ -86,6 +90,23 @@ func printResults(out io.Writer, results []result) error {
 	}
 	_, err := fmt.Fprintf(out, "\nThe estimate was within 30%% in %d of %d migrations.\n", near, moves)
 	return err
+}
+
+// printExtras prints the figures that only some rows have.
+func (r *result) printExtras(out io.Writer) {
+	figure := func(name string, value func(sample) time.Duration) {
+		if now := medianMS(r.current, value); now != 0 && len(r.baseline) > 0 {
+			was := medianMS(r.baseline, value)
+			fmt.Fprintf(out, "\n%s: %s %.0f, baseline %.0f, ratio %s.\n", r.name, name, now, was, ratio(now, was))
+		} else if now != 0 {
+			fmt.Fprintf(out, "\n%s: %s %.0f.\n", r.name, name, now)
+		}
+	}
+	figure("longest wait of a client", func(s sample) time.Duration { return s.waited })
+	figure("lost service", func(s sample) time.Duration { return s.lost })
+	if missed := slices.DeleteFunc(slices.Clone(r.current), func(s sample) bool { return len(s.misses) == 0 }); len(missed) > 0 {
+		fmt.Fprintf(out, "\n%s: %d of %d migrations missed the fast path; a process %s.\n", r.name, len(missed), len(r.current), missed[0].misses[0].Cause)
+	}
 }
 
 // ratio is empty if there is no reference.

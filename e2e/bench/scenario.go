@@ -9,30 +9,36 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/e2e/testbed"
 	"github.com/pagurus-project/pagurus/internal/cleanup"
+	"github.com/pagurus-project/pagurus/lab"
 )
 
 // targetBaseline is the revision to which the targets are ratios.
-const targetBaseline = "5088287"
+const targetBaseline = "630bfb39"
 
 // A scenario is one row of the comparison.
 type scenario struct {
-	key    string  // selects it with -rows
-	name   string  // in the table and the chart
-	target float64 // for the ratio to targetBaseline; 0: none
-	like   string  // the key of a row that this one is compared with; empty: none
-	times  float64 // the target for the ratio to that row
-	quick  bool    // part of -quick
-	local  bool    // it has no clients, so CRIU can dump and restore it on one host
-	tools  []string
+	key     string      // selects it with -rows
+	name    string      // in the table and the chart
+	target  float64     // for the ratio to targetBaseline; 0: none
+	like    string      // the key of a row that this one is compared with; empty: none
+	times   float64     // the target for the ratio to that row
+	quick   bool        // part of -quick
+	local   bool        // it has no clients, so CRIU can dump and restore it on one host
+	profile lab.Profile // of the lab that it needs; empty: the shared one
+	tools   []string
 	// flags are passed to migratectl move. The baseline does not get newFlags.
 	flags, newFlags []string
 	// start starts the workload on host-a, with a clock inside: see subject and clocked.
 	start func(context.Context, *trial) (*testbed.Process, error)
+	// lost, which may be nil, runs a move and returns the service time that it has cost.
+	lost func(ctx context.Context, t *trial, move func() error) (time.Duration, error)
 }
 
 // scenarios are all rows. Any file may add its own with register.
@@ -47,6 +53,17 @@ func register(rows ...scenario) bool {
 type trial struct {
 	*testbed.Bed
 	undo cleanup.Stack
+
+	mu     sync.Mutex
+	waited time.Duration // the longest that a client of startEcho has waited for an answer
+}
+
+// takeWaited returns the clients' longest wait since the last call.
+func (t *trial) takeWaited() (longest time.Duration) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	longest, t.waited = t.waited, 0
+	return longest
 }
 
 // launch starts a program on host-a, and ends it with the trial.

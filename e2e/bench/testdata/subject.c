@@ -72,6 +72,18 @@ static void *tick(void *unused) {
 	return unused;
 }
 
+static void *request(void *unused) {
+	pthread_detach(pthread_self());
+	usleep(20000);
+	return unused;
+}
+
+// Starts a thread for each of 200 requests a second.
+static void *churn(void *unused) {
+	for (;; usleep(5000)) spawn(request, 0);
+	return unused;
+}
+
 static void *echo(void *port) {
 	int l = socket(AF_INET, SOCK_STREAM, 0), e = epoll_create1(0), one = 1;
 	struct sockaddr_in at = {.sin_family = AF_INET, .sin_port = htons((long)port)};
@@ -135,6 +147,12 @@ int main(int argc, char **argv) {
 	touched(1 << 20, MAP_PRIVATE);
 
 	if (!strcmp(mode, "threads")) {
+		while (--n > 0) spawn(tick, 0);
+	} else if (!strcmp(mode, "churn")) {
+		for (spawn(churn, 0); --n > 0;) spawn(tick, 0);
+	} else if (!strcmp(mode, "mapped")) {
+		int fd = open("mapped", O_RDWR | O_CREAT, 0600);
+		MUST(ftruncate(fd, 4096) == 0 && mmap(NULL, 4096, PROT_READ | PROT_WRITE, MAP_SHARED, fd, 0) != MAP_FAILED);
 		while (--n > 0) spawn(tick, 0);
 	} else if (!strcmp(mode, "processes") || !strcmp(mode, "shared")) {
 		long bytes = *mode == 's' ? 512L << 20 : 0;
