@@ -333,6 +333,11 @@ func (m *Migration) unfreeze(ctx context.Context) error {
 		m.config.Relays.Abort(m.config.Migration)
 	}
 	m.network.ResumeConnections()
+	if m.plan.Locks != nil { // no thread may run before they are back
+		if err := m.tree.seizeAll(ctx); err != nil {
+			return err
+		}
+	}
 	if err := m.tree.thaw(); err != nil {
 		return err
 	}

@@ -11,19 +11,40 @@ import (
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
-// releaseLocks releases the tree's file locks so that the destination can take them.
+// releaseLocks releases the tree's file locks so that the destination can take them. Only record locks and
+// leases need injected calls, so a proven tree without them stays frozen.
 func (t *processTree) releaseLocks(ctx context.Context) error {
 	if !file.HasLocks(t.image) || t.plan.Checkpoint {
 		return nil
 	}
+	locks := locksOf(t.image)
+	if !file.HasLocks(locks) {
+		return nil
+	}
+	leased := slices.ContainsFunc(locks.Files, func(f image.File) bool {
+		return slices.ContainsFunc(f.Locks, func(l image.Lock) bool { return l.Kind == image.LockLease })
+	})
+	var injected []int
+	for i := range locks.Processes {
+		if leased || len(locks.Processes[i].Locks) > 0 {
+			injected = append(injected, i)
+		}
+	}
+	if len(injected) == 0 {
+		t.plan.Locks = locks
+		if err := t.save(); err != nil {
+			return err
+		}
+		return file.ReleaseDescriptionLocks(t.image)
+	}
 	if err := t.hold(ctx); err != nil {
 		return err
 	}
-	t.plan.Locks = locksOf(t.image)
-	if err := t.mapScratch(ctx); err != nil { // saves the journal
+	t.plan.Locks = locks
+	if err := t.mapScratchIn(ctx, injected); err != nil { // saves the journal
 		return err
 	}
-	return file.ReleaseLocks(ctx, t.image, t.processes.Targets())
+	return file.ReleaseLocks(ctx, locks, t.processes.Targets())
 }
 
 // retakeLocks takes file locks back that were released for the destination.
@@ -86,7 +107,8 @@ func (t *processTree) waitFrozen(ctx context.Context, d time.Duration) error {
 	return t.thaw()
 }
 
-// locksOf is the part of an image that taking locks back needs.
+// locksOf is the part of an image that releasing locks and taking them back needs. Record locks on files of which
+// the destination has its own copy are never released.
 func locksOf(m *image.Image) *image.Image {
 	part := &image.Image{Version: m.Version, Files: make([]image.File, len(m.Files))}
 	locked := func(i image.Index) {
@@ -114,8 +136,9 @@ func locksOf(m *image.Image) *image.Image {
 	}
 	for i := range m.Processes {
 		p := &m.Processes[i]
-		part.Processes = append(part.Processes, image.Process{PID: p.PID, Descriptors: p.Descriptors, Locks: p.Locks})
-		for _, l := range p.Locks {
+		shared := slices.DeleteFunc(slices.Clone(p.Locks), func(l image.Lock) bool { return m.Files[l.File].Carried || m.Files[l.File].Kind == image.FileObject })
+		part.Processes = append(part.Processes, image.Process{PID: p.PID, Descriptors: p.Descriptors, Locks: shared})
+		for _, l := range shared {
 			locked(l.File)
 		}
 	}

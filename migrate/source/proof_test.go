@@ -375,3 +375,39 @@ func TestMissIsNamed(t *testing.T) {
 		})
 	}
 }
+
+// Only a record lock that the destination competes for puts a proven tree under ptrace. A retry gets every lock back.
+func TestLocksAndPtrace(t *testing.T) {
+	h := newProvingHost(t)
+	const region = `pack("hhqqi4x", 1, 0, 0, 9, 0)`
+	for name, c := range map[string]struct {
+		lock             string
+		released, traced bool
+	}{
+		"flock":            {`must(73, f, 2)`, true, false},
+		"OFD":              {`must(72, f, 37, ` + region + `)`, true, false},
+		"record":           {`must(72, f, 6, ` + region + `)`, true, true},
+		"record in a copy": {`os.unlink("file"); must(72, f, 6, ` + region + `)`, false, false},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := startScripted(t)
+			info := fmt.Sprint("fdinfo/", s.run(`reply = f = os.open("file", os.O_RDWR | os.O_CREAT); `+c.lock))
+			locked := func() bool {
+				text, err := procfs.Process{PID: s.pid}.Read(info)
+				s.must(err)
+				return strings.Contains(string(text), "lock:")
+			}
+			s.takeBaseline(h)
+			s.awaitIdle()
+			s.must(s.m.tree.stopForDump(t.Context()))
+			s.must((&freeze{Migration: s.m}).takeImage(t.Context()))
+			s.must(s.m.tree.releaseLocks(t.Context()))
+			if traced := s.m.processes[0].Stopped != nil; traced != c.traced || locked() == c.released {
+				t.Errorf("traced: %v, locked: %v", traced, locked())
+			}
+			if s.must(s.m.unfreeze(t.Context())); !locked() || s.value("7") != 7 {
+				t.Error("the process does not run with its lock")
+			}
+		})
+	}
+}

@@ -12,17 +12,8 @@ import (
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
-// mapScratch maps memory for remote calls in the stopped processes, where the
+// mapScratchIn maps memory for remote calls in the stopped processes with some indexes, where the
 // plan says that it may be: so it does not stay there if we die.
-func (t *processTree) mapScratch(ctx context.Context) error {
-	all := make([]int, len(t.processes))
-	for i := range all {
-		all[i] = i
-	}
-	return t.mapScratchIn(ctx, all)
-}
-
-// mapScratchIn does that for the processes with some indexes.
 func (t *processTree) mapScratchIn(ctx context.Context, some []int) error {
 	if len(some) == 0 {
 		return nil

@@ -210,9 +210,16 @@ func passedLocks(m *image.Image) []kind.HeldFile {
 }
 
 // ReleasePassedLocks lets go of those, which ReleaseLocks does not know yet. The processes stand still.
-func ReleasePassedLocks(m *image.Image) error {
+func ReleasePassedLocks(m *image.Image) error { return releaseHeld(passedLocks(m)) }
+
+// ReleaseDescriptionLocks releases the flock and OFD locks of a frozen tree, without running any of its threads.
+func ReleaseDescriptionLocks(m *image.Image) error {
+	return releaseHeld(kind.HeldFiles(m, func(f *image.File) bool { return len(f.Locks) > 0 }))
+}
+
+func releaseHeld(files []kind.HeldFile) error {
 	var errs []error
-	for _, h := range passedLocks(m) {
+	for _, h := range files {
 		errs = append(errs, setDescriptionLocks(h, true)...)
 	}
 	if err := errors.Join(errs...); err != nil {
