@@ -127,7 +127,14 @@ func actAsAgent() error {
 
 // leaveOurs puts into a process what an agent may leave there.
 func leaveOurs(ctx context.Context, m *Migration) error {
-	for _, do := range []func(context.Context) error{m.tree.enclose, m.tree.stop, m.tree.mapScratch} {
+	mapScratch := func(ctx context.Context) error {
+		var all []int
+		for i := range m.tree.processes {
+			all = append(all, i)
+		}
+		return m.tree.mapScratchIn(ctx, all)
+	}
+	for _, do := range []func(context.Context) error{m.tree.enclose, m.tree.stop, mapScratch} {
 		if err := do(ctx); err != nil {
 			return err
 		}
