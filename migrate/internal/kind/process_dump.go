@@ -75,6 +75,7 @@ func (d *TreeDump) ReadProcesses(ctx context.Context, kinds []Process, held []He
 			files[i], _ = d.Readers.Files.Files(procfs.Process{PID: held[i].PID}) // or /proc is read
 			return nil
 		})
+		d.notePipeEnds(files)
 	}
 	err := d.eachHeld(ctx, held, true, func(i int) error {
 		defer d.About(ProcessSubject(i))()

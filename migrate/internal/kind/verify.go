@@ -145,6 +145,9 @@ type fileView struct {
 	Count, Semaphore      string
 	WriteHint             uint64
 	Owner, Signal         int
+	Size, Capacity        int64
+	Modified              unix.Timespec
+	Empty, AtLink         bool
 }
 
 func (d *ProcessDump) verifyFile(o *OpenFile) error {
@@ -163,6 +166,16 @@ func (d *ProcessDump) verifyFile(o *OpenFile) error {
 	quick, want := view(o), view(&full)
 	if d.Sharing == nil || len(d.Sharing.FDs[o.Link]) == 0 { // or another process may be moving it
 		quick.Position, want.Position = o.Info.Position, full.Info.Position
+		if f.Entry != nil && isLocal(f) {
+			quick.Size, want.Size, quick.Modified, want.Modified = o.Stat.Size, full.Stat.Size, o.Stat.Mtim, full.Stat.Mtim
+		}
+	}
+	quick.AtLink, want.AtLink = o.AtLink, o.AtLink && SamePath(o.Link, o.Path())
+	if d.OwnsPipe(o) {
+		quick.Capacity, quick.Empty = int64(f.Pipe.Slots)*image.PageSize, f.Pipe.Empty
+		if err := readPipeState(&full, &want); err != nil {
+			return err
+		}
 	}
 	want.Count, _ = full.Info.Value("eventfd-count")
 	if f.IsEvent {
@@ -191,5 +204,20 @@ func readControls(o *OpenFile, into *fileView) error {
 	if into.Owner = int(owner.ID); err == nil {
 		into.Signal, err = unix.FcntlInt(uintptr(fd), unix.F_GETSIG, 0)
 	}
+	return err
+}
+
+func readPipeState(o *OpenFile, into *fileView) error {
+	fd, err := o.Duplicate()
+	if err != nil {
+		return err
+	}
+	defer unix.Close(fd)
+	capacity, err := unix.FcntlInt(uintptr(fd), unix.F_GETPIPE_SZ, 0)
+	if err != nil {
+		return err
+	}
+	unread, err := unix.IoctlGetInt(fd, unix.TIOCINQ)
+	into.Capacity, into.Empty = int64(capacity), unread == 0
 	return err
 }

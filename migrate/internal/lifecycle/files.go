@@ -84,7 +84,7 @@ func dumpDescriptors(d *kind.ProcessDump) error {
 		}
 	}
 	d.AtLast(func() error { return anon.DumpEpolls(d, open) })
-	return nil
+	return stdio.ReadPipes(d)
 }
 
 // noteFile finds a description's place in the image, a new one if it was not met before.

@@ -25,6 +25,16 @@ type probe struct {
 	beyond   int  // bytes added to the first offset
 	bytes    int  // 0: the size of the member, at most 8
 	optional bool // the kernel may be configured without it
+	// typed says that each pointer on the path is declared with the type of the next step. The verifier then
+	// permits plain loads, which cost far less than helper calls.
+	typed bool
+	// text is the size of a string that the path ends with. The probe is followed by pathRest for all words but the first.
+	text int
+}
+
+// textProbes read a string of up to 8*words-1 bytes, and end it with a zero.
+func textProbes(path string, words int) []probe {
+	return append([]probe{{path: path, text: 8 * words}}, slices.Repeat([]probe{{path: pathRest}}, words-1)...)
 }
 
 // resolve returns the offset of each step, and the size of the last.
@@ -177,6 +187,7 @@ const (
 	pathFD      = "fd"      // the descriptor's number
 	pathClock   = "clock"   // CLOCK_MONOTONIC of the initial time namespace
 	pathCloExec = "cloexec" // the word of the table's close-on-exec bitmap that has the descriptor's bit
+	pathRest    = "rest"    // a word that an earlier probe has filled
 )
 
 // A firstStep is the pointer that the stack holds below the scratch word. Adjacent probes often start with the same one.
@@ -188,6 +199,8 @@ type firstStep struct {
 // instructions store the word at an offset of the stack. R7 is the task, R8 the file and R9 its descriptor.
 func (p probe) instructions(types *btf.Spec, to, scratch int16, last *firstStep) (asm.Instructions, error) {
 	switch p.path {
+	case pathRest:
+		return nil, nil
 	case pathFile:
 		return asm.Instructions{asm.StoreMem(asm.RFP, to, asm.R8, asm.DWord)}, nil
 	case pathFD:
@@ -212,10 +225,19 @@ func (p probe) instructions(types *btf.Spec, to, scratch int16, last *firstStep)
 		object = asm.R7
 	}
 	all = append(all, asm.Mov.Reg(asm.R3, object))
+	if p.typed {
+		for _, offset := range offsets[:len(offsets)-1] {
+			all = append(all, asm.LoadMem(asm.R3, asm.R3, int16(offset), asm.DWord))
+		}
+		size := map[int]asm.Size{1: asm.Byte, 2: asm.Half, 4: asm.Word, 8: asm.DWord}[bytes]
+		return append(all, asm.LoadMem(asm.R3, asm.R3, int16(offsets[len(offsets)-1]), size), asm.StoreMem(asm.RFP, to, asm.R3, asm.DWord)), nil
+	}
 	for i, offset := range offsets {
-		into, size := scratch, 8
+		into, size, read := scratch, 8, asm.FnProbeReadKernel
 		if i == len(offsets)-1 {
-			into, size = to, bytes
+			if into, size = to, bytes; p.text > 0 {
+				size, read = p.text, asm.FnProbeReadKernelStr
+			}
 		} else if i == 0 {
 			if into = scratch - 8; *last == (firstStep{object, offset}) {
 				all = append(all, asm.LoadMem(asm.R3, asm.RFP, into, asm.DWord))
@@ -231,7 +253,7 @@ func (p probe) instructions(types *btf.Spec, to, scratch int16, last *firstStep)
 			asm.Mov.Reg(asm.R1, asm.RFP),
 			asm.Add.Imm(asm.R1, int32(into)),
 			asm.Mov.Imm(asm.R2, int32(size)),
-			asm.FnProbeReadKernel.Call(),
+			read.Call(),
 			asm.LoadMem(asm.R3, asm.RFP, into, asm.DWord))
 	}
 	return all, nil

@@ -57,13 +57,7 @@ func meetPipeEnd(d *kind.ProcessDump, o *kind.OpenFile, f *image.File, fd int) (
 	if found == nil {
 		return nil
 	}
-	if access := f.Flags & unix.O_ACCMODE; access != unix.O_WRONLY {
-		found.reads = o
-	}
-	if access := f.Flags & unix.O_ACCMODE; access != unix.O_RDONLY {
-		found.writes = o
-	}
-	found.packets = found.packets || f.Flags&unix.O_DIRECT != 0
+	found.noteEnd(o, f)
 	gone := int16(unix.POLLHUP)
 	if found.writes != nil {
 		gone = unix.POLLERR
@@ -71,6 +65,16 @@ func meetPipeEnd(d *kind.ProcessDump, o *kind.OpenFile, f *image.File, fd int) (
 	left, err := tells(fd, gone)
 	found.alive = !left
 	return err
+}
+
+func (f *pipeFound) noteEnd(o *kind.OpenFile, end *image.File) {
+	if access := end.Flags & unix.O_ACCMODE; access != unix.O_WRONLY {
+		f.reads = o
+	}
+	if access := end.Flags & unix.O_ACCMODE; access != unix.O_RDONLY {
+		f.writes = o
+	}
+	f.packets = f.packets || end.Flags&unix.O_DIRECT != 0
 }
 
 // relayedContent is what waits in a pipe of which the tree has the writing end.

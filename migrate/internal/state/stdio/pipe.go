@@ -28,11 +28,6 @@ var PipeEnd = kind.File{
 		}
 		if index, ok := dumpedPipes(d).pipes[kind.IDOf(&o.Stat)]; ok {
 			f.Pipe = index
-			if found := dumpedPipes(d).pipesFound[index]; found != nil && found.reads != nil && d.Image.Pipes[index].Relay == nil &&
-				f.Flags&(unix.O_ACCMODE|unix.O_DIRECT) == unix.O_WRONLY { // the read end has told everything
-				found.writes, found.alive = o, true
-				return nil
-			}
 		} else {
 			f.Pipe = len(d.Image.Pipes)
 			dumpedPipes(d).pipes[kind.IDOf(&o.Stat)] = f.Pipe
@@ -41,6 +36,9 @@ var PipeEnd = kind.File{
 				return err
 			}
 			d.Image.Pipes = append(d.Image.Pipes, image.Pipe{Relay: relay, UID: o.Stat.Uid, GID: o.Stat.Gid, Mode: o.Stat.Mode & 0o777})
+		}
+		if dumpOwnPipe(d, o, f) {
+			return nil
 		}
 		fd, err := o.Duplicate()
 		if err != nil {
@@ -124,6 +122,7 @@ type pipeUse struct {
 type pipeDump struct {
 	pipes      map[kind.FileID]image.Index // by inode
 	pipesFound []*pipeFound                // nil: a FIFO
+	unread     []image.Index               // for ReadPipes
 	leaves     bool                        // a stream will be relayed from this host
 }
 
