@@ -195,7 +195,7 @@ var reserved = []layer{
 	{"github.com/hashicorp/raft-boltdb/...", []string{"coordinator/..."}},
 	{"github.com/hashicorp/memberlist/...", []string{"cluster/member"}},
 	// Commands read flags; what the lab runs in its hosts are commands too.
-	{"github.com/spf13/cobra/...", []string{"cmd/..."}},
+	{"github.com/spf13/cobra/...", []string{"cmd/...", "internal/manual"}},
 	{"flag", []string{"cmd/...", "coordinator/balance/sim", "e2e/bench", "e2e/workload/...", "internal/testenv/gotest"}},
 	// Libraries return, daemons log.
 	{"log/...", []string{"agent/...", "cluster/...", "lab/...", "cmd/...", "coordinator/...", "e2e/...", "examples/..."}},
