@@ -442,6 +442,7 @@ func TestRefusedWhileSending(t *testing.T) {
 			}
 			defer conn.Close() // what was not read yet makes this a reset
 			_ = wire.WriteReply(conn, wire.Reply{Kind: wire.Welcome})
+			_ = wire.WriteReply(conn, wire.Reply{Kind: wire.Placed, Round: wire.AskFeatures, Schema: 1})
 			_, _ = io.CopyN(io.Discard, conn, 100_000)
 			_ = wire.WriteReply(conn, wire.Reply{Kind: wire.Failed, Reason: "no more room"})
 		}()
