@@ -2,6 +2,7 @@ package hold
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -201,6 +202,43 @@ func TestDatagramsForwarded(t *testing.T) {
 			t.Error(err)
 		}
 		clean(t)
+	})
+}
+
+// The path to the other host may close as soon as Forwarded is.
+func TestForwardedFollowsBacklog(t *testing.T) {
+	eachFamily(t, func(t *testing.T, p *pair) {
+		const backlog = 4 * burst // sent with pauses
+		heir := p.watch()
+		_, client := p.datagrams()
+		h := p.holdAll()
+		s := sent{packets: backlog}
+		for i := range backlog {
+			s.datagrams = append(s.datagrams, fmt.Append(nil, "datagram ", i))
+			client.write(string(s.datagrams[i]))
+		}
+		h.awaitHeld(t, backlog)
+		p.leave()
+		p.bequeath()
+		links, err := netlink.NewHandle(unix.NETLINK_ROUTE)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer links.Close()
+		wire, err := links.LinkByName("wire")
+		if err != nil {
+			t.Fatal(err)
+		}
+		ctx, cancel := context.WithCancel(t.Context())
+		closed := make(chan error, 1)
+		go func() {
+			defer cancel()
+			<-h.Forwarded()
+			closed <- links.LinkSetDown(wire)
+		}()
+		if err := errors.Join(h.Forward(ctx, testenv.Timeout), <-closed, heir.awaitDatagrams(s), h.Close()); err != nil {
+			t.Error(err)
+		}
 	})
 }
 

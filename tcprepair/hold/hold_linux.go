@@ -43,6 +43,9 @@ type Hold struct {
 	lost    int
 	seen    int           // in all, as they were captured
 	more    chan struct{} // closed with the next one
+
+	forwarded     chan struct{}
+	noteForwarded func() // closes it, once
 }
 
 // Prepare makes a place to hold packets, which takes much longer than Begin.
@@ -53,7 +56,8 @@ func Prepare(c Config) (*Hold, error) {
 	if len(c.Devices) == 0 {
 		return nil, fmt.Errorf("%w: no devices", ErrInvalid)
 	}
-	h := &Hold{config: c, more: make(chan struct{})}
+	h := &Hold{config: c, more: make(chan struct{}), forwarded: make(chan struct{})}
+	h.noteForwarded = sync.OnceFunc(func() { close(h.forwarded) })
 	var err error
 	if h.device, err = h.pair(); err != nil {
 		return nil, errors.Join(fmt.Errorf("creating the veth pair that holds packets: %w", err), h.Close())
@@ -242,6 +246,7 @@ func (h *Hold) LetOut() error { return letOut(&h.config) }
 // them is here again, or half a minute has gone by. Until LetOut this host sends nothing
 // in their name. Nothing is held when it has returned: an address may come back just then. It tells the first thing that has failed.
 func (h *Hold) Forward(ctx context.Context, quiet time.Duration) (failed error) {
+	defer h.noteForwarded()
 	sender, err := newSender(firewall.Untracked) // the next host translates them
 	if err != nil {
 		return err
@@ -262,6 +267,7 @@ func (h *Hold) Forward(ctx context.Context, quiet time.Duration) (failed error) 
 			note(sender.deliver(h.take, time.Now().Add(deliverFor))) // may be local ones, too
 			timer.Reset(quiet)
 		}
+		h.noteForwarded()
 		if here, err := h.IsHere(); err == nil && here {
 			note(h.Deliver(ctx))
 			return failed
@@ -277,6 +283,9 @@ func (h *Hold) Forward(ctx context.Context, quiet time.Duration) (failed error) 
 	note(h.letIn(context.WithoutCancel(ctx), sender))
 	return failed
 }
+
+// Forwarded is closed when Forward has sent the packets that were held at its start, or has returned.
+func (h *Hold) Forwarded() <-chan struct{} { return h.forwarded }
 
 // forwardAtMost bounds that: somebody may never learn who has the address.
 const forwardAtMost = 30 * time.Second

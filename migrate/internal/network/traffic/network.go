@@ -96,6 +96,10 @@ func (n *Network) AfterKill(ctx context.Context) (err error) {
 	}
 	if n.forwarding != nil { // the address may come back
 		err = n.forwarding.LetOut()
+		select { // the held packets may need a detour, which closes when the migration ends
+		case <-n.forwarding.Forwarded():
+		case <-time.After(lateTake):
+		}
 		n.forwarding = nil
 	}
 	return err
