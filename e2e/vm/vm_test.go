@@ -59,6 +59,7 @@ var onGuests = [][]suite{{
 	{pkg: "migrate/cgroup", must: []string{"TestSet"}},
 	{pkg: "internal/procfs"},
 	{pkg: "migrate/internal/kernel/kstate", must: []string{"TestIsSemaphore"}},
+	{pkg: "migrate/internal/kind", run: "^(TestNotedFile|TestOwnsPipe)$", must: []string{"TestNotedFile/idle", "TestNotedFile/covered", "TestOwnsPipe"}},
 	{pkg: "migrate/internal/state/netsock", run: "^(TestGlance|TestHiddenOptions)$", must: []string{"TestGlance/IPv4", "TestGlance/IPv6", "TestGlance/mapped", "TestHiddenOptions"}},
 	{pkg: "migrate/internal/state/stdio", run: "^TestTerminalQueues$", must: []string{"TestTerminalQueues/full"}},
 	{pkg: "parasite", skip: "^TestKilledTracer$"},
