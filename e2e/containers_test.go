@@ -60,6 +60,12 @@ func (k stack) lab(t *testing.T, programs string) site {
 // start is lab for a test that also runs in the short tier.
 func (k stack) start(t *testing.T, programs string) site {
 	t.Helper()
+	return k.startIn(t, programs, anotherLabWith)
+}
+
+// startIn is start for a lab that a function creates.
+func (k stack) startIn(t *testing.T, programs string, create func(context.Context, *testing.T, lab.Options)) site {
+	t.Helper()
 	runtime := k.runtime
 	for _, program := range []string{"runc", "busybox", "jq", strings.Replace(runtime, "docker", "dockerd", 1)} {
 		need(t, program)
@@ -68,7 +74,7 @@ func (k stack) start(t *testing.T, programs string) site {
 		need(t, "podman") // builds the image
 	}
 	ctx, shared := limit(t, 20*time.Minute), t.TempDir()
-	anotherLabWith(ctx, t, lab.Options{Bin: bed.Bin, Coordinators: 1, Disk: t.TempDir()})
+	create(ctx, t, lab.Options{Bin: bed.Bin, Coordinators: 1, Disk: t.TempDir()})
 	for _, name := range []string{"host-a", "host-b"} {
 		on(ctx, t, name, slices.Concat([]string{"env", "PROGRAMS=" + programs}, strings.Fields(k.environment(t, name)), []string{"sh", script(t, "container-host.sh"), runtime, shared})...)
 	}

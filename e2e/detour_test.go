@@ -38,15 +38,22 @@ type detourTest struct {
 }
 
 func newDetourTest(t *testing.T, prefix string) *detourTest {
-	ctx, service := limit(t, 2*testenv.Timeout), netip.MustParsePrefix(prefix)
+	ctx := limit(t, 2*testenv.Timeout)
 	routedLab(ctx, t)
+	d := steppedAddress(ctx, t, prefix)
+	d.server = launchEcho(ctx, t, d.at.String())
+	d.clients = dialAll(ctx, t, d.at, 3)
+	return d
+}
+
+// steppedAddress adds the address and the hook to the current lab.
+func steppedAddress(ctx context.Context, t *testing.T, prefix string) *detourTest {
+	service := netip.MustParsePrefix(prefix)
 	d := &detourTest{T: t, ctx: ctx, at: netip.AddrPortFrom(service.Addr(), 7352), hook: filepath.Join(bed.Lab.HooksDir(), "stepped")}
 	setHook(ctx, t, routeHook+"route")
 	mustPrint(ctx, t, "address add --host host-a "+prefix, 0)
 	d.must(os.WriteFile(d.hook, []byte(steppedRoute), 0o700))
 	setHook(ctx, t, routeHook+"stepped")
-	d.server = launchEcho(ctx, t, d.at.String())
-	d.clients = dialAll(ctx, t, d.at, 3)
 	return d
 }
 
@@ -119,6 +126,30 @@ func TestDetour(t *testing.T) {
 				d.server.Host = to
 			}
 		})
+	}
+}
+
+// The packets of a published port pass the host's NAT after the tunnel.
+func TestContainerDetour(t *testing.T) {
+	testenv.Long(t)
+	s := docker29.startIn(t, "", routedLabWith)
+	d := steppedAddress(s.ctx, t, "10.99.0.1/32")
+	for _, name := range []string{"host-a", "host-b"} {
+		s.sh(name, "nft add rule inet lab forward ct status dnat accept")
+	}
+	const echo = `nc -ll -p 7000 -e sh -c 'while read line; do echo $line $((n+=1)); done'`
+	s.sh("host-a", fmt.Sprintf("%s --name echo -p %d:7000 localhost/test %s", runImage, d.at.Port(), echo))
+	s.await("host-a", "/run/rt exec echo netstat -ltn | grep -q 7000")
+	d.clients = dialAll(s.ctx, t, d.at, 3)
+	d.served()
+	for _, to := range []string{"host-b", "host-a"} {
+		var r migrate.Report
+		if code, stderr := s.ctl(&r, fmt.Sprintf("move --detach --container echo --with-address %v --from %s --to %s", d.at.Addr(), opposite(to), to)); code != 0 {
+			t.Fatalf("exit code %d: %s", code, stderr)
+		}
+		d.pass("before")
+		d.pass("after")
+		d.ends(r.ID, migrate.StateDone)
 	}
 }
 

@@ -49,10 +49,16 @@ printf 'Host router\nHostName 10.77.0.254\nIdentityFile %s/key\nUserKnownHostsFi
 // routedLab starts a cloud lab whose router accepts SSH from examples/hooks/route.
 func routedLab(ctx context.Context, t *testing.T) {
 	t.Helper()
+	routedLabWith(ctx, t, lab.Options{Bin: bed.Bin})
+}
+
+func routedLabWith(ctx context.Context, t *testing.T, o lab.Options) {
+	t.Helper()
 	for _, program := range []string{"python3", "sshd", "ssh", "ip"} {
 		need(t, program)
 	}
-	anotherLabWith(ctx, t, lab.Options{Bin: bed.Bin, Profile: lab.ProfileCloud})
+	o.Profile = lab.ProfileCloud
+	anotherLabWith(ctx, t, o)
 	dir := installHooks(t)
 	if err := os.WriteFile(filepath.Join(dir, "flaky"), []byte(flakyRoute), 0o700); err != nil {
 		t.Fatal(err)
