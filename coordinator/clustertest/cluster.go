@@ -13,6 +13,7 @@ import (
 	"strconv"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -137,6 +138,9 @@ func init() { nextPort.Store(uint32(os.Getpid() * 1000 % ports)) }
 // reserve finds free ports, for TCP and UDP alike.
 func reserve(t testing.TB, n int) []uint16 {
 	t.Helper()
+	// A child that is forked now would keep the probing sockets bound until its exec.
+	syscall.ForkLock.RLock()
+	defer syscall.ForkLock.RUnlock()
 	var found []uint16
 	for range ports {
 		if len(found) == n {
@@ -144,6 +148,11 @@ func reserve(t testing.TB, n int) []uint16 {
 		}
 		port := uint16(firstPort + nextPort.Add(1)%ports)
 		address := net.JoinHostPort("127.0.0.1", strconv.Itoa(int(port)))
+		claim, err := net.Listen("unix", "@pagurus-clustertest-"+address)
+		if err != nil {
+			continue // another test process has reserved it
+		}
+		t.Cleanup(func() { _ = claim.Close() })
 		l, err := net.Listen("tcp", address)
 		if err != nil {
 			continue // somebody else's
