@@ -58,9 +58,6 @@ func (s *Shell) build(ctx context.Context, m *image.Image) error {
 	for _, p := range s.builder.processes {
 		s.early.Protected[p.PID()] = p.protected
 	}
-	if err := lifecycle.ReconcilePrestaged(&s.early, m); err != nil {
-		return err
-	}
 	s.plan.PIDs = append(s.plan.PIDs, m.Gone()...)
 	s.awaitForgotten(ctx, m.Gone()) // they may have had shells
 	if err := s.claimIPC(m); err != nil {
@@ -201,26 +198,4 @@ func (s *Shell) checkState(ctx context.Context, m *image.Image) error {
 	}
 	netsock.CheckHomes(c)
 	return blocked(c)
-}
-
-// prestage applies the inventory's settings to the skeletons, so that the freeze has to set only what has changed.
-func (s *Shell) prestage(ctx context.Context) error {
-	s.early.Verify, s.early.NoFastPath = s.config.Options.Verify, s.host.noFastPath
-	if s.rights != nil { // a restricted user's settings are checked with the final image
-		return nil
-	}
-	for _, p := range s.builder.processes {
-		p.warmProc()
-		if err := p.prestageProtection(ctx); err != nil {
-			return fmt.Errorf("pre-staging the memory protection of process %d: %w", p.PID(), err)
-		}
-	}
-	if !s.heldFiles && !s.host.noFastPath {
-		s.heldFiles = true
-		file.HoldPlainFiles(lifecycle.NewRestore(s.config.Inventory, lifecycle.RestoreOptions{Prestaged: &s.early, Namespace: s.namespace(), Seen: s.files.seen}))
-	}
-	if err := lifecycle.PrestageSettings(ctx, &s.early, s.config.Inventory, s.builder.shells()); err != nil {
-		return err
-	}
-	return s.finishThreads(ctx)
 }

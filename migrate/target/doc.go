@@ -6,7 +6,7 @@
 //
 //	Host.Reserve    shell: PIDs taken, clocks continued          builder.go, private.go
 //	Shell.Receive   layouts and rounds ──▶ mappings and pages    layout.go, memory.go
-//	                after a round ──▶ threads finished, parked   finished.go
+//	                after a round ──▶ threads finished, parked   prestage.go
 //	                state ──▶ everything else, then frozen       receive.go, build.go
 //	Shell.Commit    sockets live, packets let in, group thawed   commit.go, held.go
 //	Shell.Release   the shell is killed                          release.go

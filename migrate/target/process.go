@@ -28,7 +28,7 @@ type process struct {
 	mappings []image.Mapping // what stands in it now, the kernel's own left out
 
 	applied   []image.Mapping // the last layout of its current space
-	finished  finishedThreads
+	finished  kind.Finished
 	protected []image.Mapping // see prestageProtection
 	pooled    bool            // giveTracers has placed it
 	warm      bool            // see warmProc

@@ -135,7 +135,8 @@ func (s *Shell) receive(ctx context.Context, receiver *pageserver.Receiver, prep
 		case wire.KindEarly:
 			seen, err := image.DecodeEarly(m.Payload)
 			if err == nil {
-				err = lifecycle.CreatePrestaged(ctx, &s.early, seen.Readdressed(s.managed.readdressing()), s.config.Inventory)
+				s.early.Received = seen.Readdressed(s.managed.readdressing())
+				err = lifecycle.Prepare(ctx, s.inventoryRestore(), true)
 			}
 			if err != nil {
 				return err

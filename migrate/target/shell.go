@@ -27,8 +27,8 @@ type Shell struct {
 	early     kind.Prestaged            // kernel state built during pre-copy
 	arrival   lifecycle.Arrival         // actions pending until Commit
 	databases []wire.Database           // of the final image
-	heldFiles bool                      // see file.HoldPlainFiles
-	gone      bool                      // nothing is left of it; it never ran unless the plan says otherwise
+
+	gone bool // nothing is left of it; it never ran unless the plan says otherwise
 
 	others Meet // nil unless it is a container in a group
 	alone  bool // another container of the group can never run, so this one must not

@@ -71,20 +71,19 @@ func (all *stagedChutes) Close() error {
 	return closeRuns(fds)
 }
 
-// StageChute gives a skeleton its chute, once. It comes after the skeleton's pre-staged descriptors.
-func StageChute(ctx context.Context, p *Prestaged, shell *parasite.Process) error {
-	if _, done := chutesOf(p).Load(shell); done {
+// stageChute gives a skeleton its chute. It comes after the skeleton's pre-staged descriptors.
+func stageChute(r *ProcessRestore) error {
+	if r.Prestaged.NoFastPath {
 		return nil
 	}
-	c, err := openChute(ctx, shell)
+	c, err := openChute(r.Ctx, r.Shell)
 	if err != nil {
 		return err
 	}
-	chutesOf(p).Store(shell, c.ours)
-	s := NewScript(ctx, shell)
-	s.Call(unix.SYS_DUP3, c.theirs, stagedChuteFD, unix.O_CLOEXEC)
-	s.Call(unix.SYS_CLOSE_RANGE, c.theirs, c.spare, 0)
-	return s.Run()
+	chutesOf(r.Prestaged).Store(r.Shell, c.ours)
+	r.Queue().Call(unix.SYS_DUP3, c.theirs, stagedChuteFD, unix.O_CLOEXEC)
+	r.Queue().Call(unix.SYS_CLOSE_RANGE, c.theirs, c.spare, 0)
+	return nil
 }
 
 // stagedChute returns the agent's end of the skeleton's chute, or -1.

@@ -21,16 +21,9 @@ type Process struct {
 	Refresh func(*ProcessDump) error
 	// Check says, at the destination's preflight, what would not work there.
 	Check func(*Check, *image.Process)
-	// Prestage does part of Restore during pre-copy, after each round, from the inventory. The process may have changed
-	// since, so Restore must compare and must reach the final image from any state that Prestage leaves.
-	// Prestage runs for several processes at a time. A kind without it is restored in full.
-	Prestage func(ctx context.Context, p *Prestaged, shell *parasite.Process, inventory *image.Process) error
 	// Restore rebuilds it in a stopped shell. Unless it restores in turn, the calls of earlier
 	// kinds may still be queued: it must flush them before it depends on them from outside.
 	Restore func(*ProcessRestore) error
-	// PerThread says that Restore concerns only [ProcessRestore.Unfinished] threads, and nothing else of the
-	// process. It then also runs during pre-copy, for the threads that are finished there.
-	PerThread bool
 	// Both run for several processes at a time, and only read what is the tree's, unless these say otherwise.
 	DumpsInTurn, RestoresInTurn bool
 	// Needed reports whether Restore has work for a process. Skipping a kind that restores in turn
@@ -57,26 +50,31 @@ type Tree struct {
 	Dump func(*TreeDump) error
 	// Check reports in the destination's preflight what would not work there.
 	Check func(*Check)
-	// Prestage moves part of the work out of the freeze.
-	Prestage *Prestage
 	// Restore runs before the process kinds, while the skeletons have all privileges.
 	Restore func(*TreeRestore) error
 }
 
-// Prestage builds state on the destination during pre-copy, so that the freeze handles
-// only what has changed. The steps run in this order, and all are required. They must do
-// nothing that is irreversible or visible to other processes.
+// A Prestage builds state on the destination during pre-copy, so that the freeze handles only what has changed. Nothing that
+// it builds may be visible to other processes, and the restore must reach any final image from it. Any step may be nil.
 type Prestage struct {
+	// Source is for state that the inventory lacks. Prepare then waits for [Prestaged].Received.
+	Source *PrestageSource
+	// Prepare runs once, in a restore of the inventory.
+	Prepare func(context.Context, *TreeRestore) error
+	// InSkeleton follows once for each process that shares no table, for several at a time.
+	InSkeleton func(*ProcessRestore) error
+	// Reconcile keeps what matches the final image and discards the rest. Without it, the kind's Restore compares.
+	Reconcile func(*TreeRestore) error
+}
+
+// A PrestageSource is the source's side of a Prestage.
+type PrestageSource struct {
 	// Wanted reports, without stopping the processes, whether Dump is worth a stop.
 	Wanted func(d *TreeDump, pids []int) bool
 	// Dump adds the state of briefly stopped processes to the pre-stage message.
 	Dump func(d *TreeDump, pids []int, into *image.Early) error
-	// Create builds that state on the destination, given the inventory.
-	Create func(ctx context.Context, p *Prestaged, from *image.Early, inventory *image.Image) error
-	// Confirm runs in the freeze and puts whatever has changed into the image in full.
+	// Confirm, which may be nil, puts whatever has changed into the final image in full.
 	Confirm func(*TreeDump) error
-	// Reconcile discards on the destination what the final image does not use.
-	Reconcile func(*Prestaged, *image.Image) error
 }
 
 // Prestaged holds what the destination has built ahead of the freeze. The zero value is empty.
@@ -88,6 +86,8 @@ type Prestaged struct {
 	// Protected lists, by PID, the mappings that have their own protection. The other private mappings of
 	// those skeletons have the skeleton protection of the final image.
 	Protected map[int][]image.Mapping
+	// Skeletons are those that InSkeleton has run in, with their processes of the inventory.
+	Skeletons map[*parasite.Process]*image.Process
 	states    states
 }
 

@@ -21,21 +21,17 @@ const (
 	FirstStagedFD = stagedChuteFD + 1
 )
 
-// A FileStage pre-stages one kind of open file from the inventory. It suits only
-// files that no other process can see. Failures in pre-copy leave the work to the restore.
-type FileStage struct {
-	// Create opens files in the agent, and passes them to [StagedFiles.Add].
-	Create func(*StagedFiles)
-	// Connect runs once for each skeleton that has received its pre-staged table. It may be nil.
-	Connect func(ctx context.Context, p *Prestaged, shell *parasite.Process, inventory *image.Process) error
-	// Adopt brings pre-staged files up to date and passes them to [StagedFiles.Adopt]. All others are closed.
-	Adopt func(*TreeRestore, *StagedFiles) error
-}
+// These enclose the kinds that pre-stage open files. Such a kind calls [StagedFiles.Add] in Prepare, where a failure
+// leaves the work to the restore, and [StagedFiles.Adopt] in Reconcile.
+var (
+	BeginFiles = Prestage{Prepare: beginFiles, InSkeleton: installFiles, Reconcile: matchFiles}
+	EndFiles   = Prestage{InSkeleton: stageChute, Reconcile: func(r *TreeRestore) error { return StagedFilesOf(r.Prestaged).Close() }}
+)
 
 // StagedFiles are the open files and descriptor tables that were built during pre-copy.
 // An "old" index refers to the inventory's files, and any other to the final image's.
 type StagedFiles struct {
-	Inventory *image.Image // nil until Begin
+	Inventory *image.Image // nil if nothing was pre-staged
 
 	room    int           // how many more descriptors the agent may use
 	fds     []int         // by old index; -1 if not staged, or no longer owned
@@ -48,12 +44,14 @@ type StagedFiles struct {
 // StagedFilesOf returns the pre-staged files of a migration.
 var StagedFilesOf = PerPrestage(Zero[StagedFiles])
 
-// Begin prepares for the files of an inventory.
-func (s *StagedFiles) Begin(inventory *image.Image) {
+func beginFiles(_ context.Context, r *TreeRestore) error {
+	s, inventory := StagedFilesOf(r.Prestaged), r.Image
+	ReserveDescriptors(3 * len(inventory.Files))
 	s.Inventory, s.room = inventory, int(min(OwnHardLimit(unix.RLIMIT_NOFILE)/2, 1<<30))
 	s.fds = slices.Repeat([]int{-1}, len(inventory.Files))
 	s.lent = make([]bool, len(inventory.Files))
 	s.adopted = slices.Repeat([]image.Index{image.None}, len(inventory.Files))
+	return nil
 }
 
 // CanStage reports a file without an owner, locks or flags that act on others.
@@ -89,21 +87,15 @@ func (s *StagedFiles) FD(old image.Index) (fd int, ok bool) {
 	return s.fds[old], s.fds[old] >= 0
 }
 
-// Install gives a skeleton its pre-staged descriptors, and reports whether this call did so.
-func (s *StagedFiles) Install(ctx context.Context, shell *parasite.Process, p *image.Process) (bool, error) {
-	if _, done := s.tables.Load(shell); done {
-		return false, nil
-	}
-	table := slices.DeleteFunc(slices.Clone(p.Descriptors), func(d image.Descriptor) bool { return d.FD < FirstStagedFD || s.fds[d.File] < 0 })
+// installFiles gives a skeleton its pre-staged descriptors.
+func installFiles(r *ProcessRestore) error {
+	s := StagedFilesOf(r.Prestaged)
+	table := slices.DeleteFunc(slices.Clone(r.Process.Descriptors), func(d image.Descriptor) bool { return d.FD < FirstStagedFD || s.fds[d.File] < 0 })
 	if len(table) == 0 {
-		return false, nil
+		return nil
 	}
-	s.tables.Store(shell, table)
-	script := NewScript(ctx, shell)
-	if err := handOver(script, -1, table, make([]bool, len(table)), func(old image.Index) int { return s.fds[old] }); err != nil {
-		return true, err
-	}
-	return true, script.Run()
+	s.tables.Store(r.Shell, table)
+	return handOver(r.Queue(), -1, table, make([]bool, len(table)), func(old image.Index) int { return s.fds[old] })
 }
 
 // ForgetTable says that the skeleton's pre-staged descriptors may have been closed.
@@ -114,16 +106,21 @@ func (r *ProcessRestore) ForgetTable() {
 	}
 }
 
-// Match pairs the files of the final image with those that had the same descriptors. A descriptor may have
+// matchFiles pairs the files of the final image with those that had the same descriptors. A descriptor may have
 // been reused, so a pair is only a candidate: the two files must also have equal state.
-func (s *StagedFiles) Match(m *image.Image) {
+func matchFiles(r *TreeRestore) error {
+	s, m := StagedFilesOf(r.Prestaged), r.Image
 	s.old = slices.Repeat([]image.Index{image.None}, len(m.Files))
+	if s.Inventory == nil || r.Shares() { // a table that became shared may have been pre-staged for two processes
+		return nil
+	}
 	for i := range m.Processes {
 		if before := MemberOf(s.Inventory, m.Processes[i].PID); before != nil {
 			now := m.Processes[i].Descriptors
 			eachCommon(now, before.Descriptors, func(at int, was image.Descriptor) { s.old[now[at].File] = was.File })
 		}
 	}
+	return nil
 }
 
 // eachCommon visits the descriptor numbers that two sorted tables have in common.

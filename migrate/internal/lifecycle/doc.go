@@ -3,8 +3,8 @@
 //
 //	           source                        destination
 //	preflight  TakeBaseline, Dump            CheckImage
-//	pre-copy   TakeBaseline, DumpPrestage    PrestageSettings, FinishThreads, CreatePrestaged
-//	freeze     Dump, DumpFrozen              ReconcilePrestaged, Complete
+//	pre-copy   TakeBaseline, DumpPrestage    Prepare, PrepareSkeleton
+//	freeze     Dump, DumpFrozen              Complete
 //	commit                                   BeforeThaw, AfterThaw
 //	abort      Cleanup                       Arrival.Withdraw, Arrival.Discard
 //

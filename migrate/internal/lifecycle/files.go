@@ -48,7 +48,6 @@ var descriptors = kind.Process{
 	DumpsInTurn: true,
 	PartOf:      image.SharesFiles,
 	Dump:        dumpDescriptors,
-	Prestage:    stageTable,
 	Restore:     restoreDescriptors,
 }
 

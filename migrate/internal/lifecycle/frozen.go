@@ -40,7 +40,7 @@ type Journal interface {
 // DumpFrozen completes the image of Dump with connections, socket queues and in-flight
 // descriptors. The tree must be frozen and its packets held.
 func DumpFrozen(ctx context.Context, d *kind.TreeDump, pids []int, journal Journal) error {
-	if err := eachPrestage(func(k *kind.Prestage) error { return k.Confirm(d) }); err != nil {
+	if err := confirmPrestaged(d); err != nil {
 		return err
 	}
 	m := d.Image

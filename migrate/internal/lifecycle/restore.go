@@ -110,18 +110,6 @@ func restore(ctx context.Context, r *kind.TreeRestore, shells []*parasite.Proces
 	return r.RestoreProcesses(kinds, shells)
 }
 
-// FinishThreads gives some threads of a skeleton their credentials and registrations during pre-copy, and parks them.
-// r is a restore of the inventory, of which p is a process.
-func FinishThreads(ctx context.Context, r *kind.TreeRestore, shell *parasite.Process, p image.Process, threads []image.Thread) error {
-	p.Threads = slices.Clone(threads)
-	for i := range p.Threads {
-		p.Threads[i].Filters = nil // the main thread installs them in the freeze
-	}
-	kinds := slices.DeleteFunc(slices.Clone(processKinds), func(k kind.Process) bool { return !k.PerThread })
-	some := &kind.ProcessRestore{TreeRestore: r, Ctx: ctx, Shell: shell, Process: &p}
-	return some.Run(append(kinds, kind.Process{Name: "threads", Restore: task.ParkThreads}))
-}
-
 // PutThreads gives all threads of a shell their vector state, registers and
 // signal masks. Nothing can be called in it after that. It may be called for several at a time.
 func PutThreads(r *kind.TreeRestore, index int) error { return putThreads(r.Processes[index]) }

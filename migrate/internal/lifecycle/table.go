@@ -25,8 +25,8 @@ var treeKinds = []kind.Tree{
 	{Check: netsock.CheckCongestionControl},
 	{Check: netsock.CheckOptions},
 	{Check: netsock.CheckAcceptQueues},
-	{Check: CheckProcesses},               // see processKinds
-	{Restore: descriptorStep(adoptFiles)}, // see fileStages
+	{Check: CheckProcesses},              // see processKinds
+	{Restore: descriptorStep(reconcile)}, // see prestages
 	task.Zombies,
 	task.Sessions,
 	task.StopSignals,
@@ -47,7 +47,7 @@ var treeKinds = []kind.Tree{
 	{Restore: ipc.SetSegments},
 	{Dump: anon.RecheckTimers},
 	{Dump: netsock.IdleListeners},
-	{Dump: netsock.CheckStaying, Prestage: netsock.PrestageTCP},
+	{Dump: netsock.CheckStaying},
 }
 
 // processKinds are all of them, in the order of restoring: what needs
@@ -131,5 +131,19 @@ var fileTable = []fileEntry{
 	{image.FilePacket, nil, netsock.PacketSocket},
 }
 
-// fileStages lists the files that are created during pre-copy. An epoll set comes after the files that it watches.
-var fileStages = []kind.FileStage{anon.StagedEvents, stdio.StagedPipes, netsock.StagedConnections, anon.StagedEpolls}
+// prestages lists what the destination builds during pre-copy. Each step runs from top to bottom.
+var prestages = []kind.Prestage{
+	uring.StagedRings,
+	netsock.IdleConnections,
+	file.StagedPaths,
+	kind.BeginFiles,
+	anon.StagedEvents,
+	stdio.StagedPipes,
+	netsock.StagedConnections,
+	anon.StagedEpolls, // after the files that they watch
+	kind.EndFiles,
+	task.StagedActions,
+	task.StagedScheduling,
+	task.StagedBarriers,
+	task.StagedThreads,
+}

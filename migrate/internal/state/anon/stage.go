@@ -9,13 +9,13 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
-	"github.com/pagurus-project/pagurus/parasite"
 )
 
 // StagedEvents creates eventfds during pre-copy. One whose counter changes is created again.
-var StagedEvents = kind.FileStage{
-	Create: stageAll(image.FileEvent, EventFile),
-	Adopt: func(r *kind.TreeRestore, s *kind.StagedFiles) error {
+var StagedEvents = kind.Prestage{
+	Prepare: stageAll(image.FileEvent, EventFile),
+	Reconcile: func(r *kind.TreeRestore) error {
+		s := kind.StagedFilesOf(r.Prestaged)
 		for i := range r.Image.Files {
 			if r.Image.Files[i].Kind == image.FileEvent && s.Candidate(r, i) != image.None {
 				s.Adopt(r, i)
@@ -26,11 +26,12 @@ var StagedEvents = kind.FileStage{
 }
 
 // StagedEpolls creates epoll sets during pre-copy, and registers the other pre-staged files in them.
-var StagedEpolls = kind.FileStage{Create: stageAll(image.FileEpoll, EpollFile), Connect: stageWatches, Adopt: adoptEpolls}
+var StagedEpolls = kind.Prestage{Prepare: stageAll(image.FileEpoll, EpollFile), InSkeleton: stageWatches, Reconcile: adoptEpolls}
 
 // stageAll pre-stages a kind whose Open needs nothing but the file.
-func stageAll(name image.FileKind, steps kind.File) func(*kind.StagedFiles) {
-	return func(s *kind.StagedFiles) {
+func stageAll(name image.FileKind, steps kind.File) func(context.Context, *kind.TreeRestore) error {
+	return func(_ context.Context, r *kind.TreeRestore) error {
+		s := kind.StagedFilesOf(r.Prestaged)
 		for i := range s.Inventory.Files {
 			if f := &s.Inventory.Files[i]; f.Kind == name && kind.CanStage(f) && !s.Full() {
 				if fd, err := steps.Open(nil, f); err == nil {
@@ -38,6 +39,7 @@ func stageAll(name image.FileKind, steps kind.File) func(*kind.StagedFiles) {
 				}
 			}
 		}
+		return nil
 	}
 }
 
@@ -47,8 +49,8 @@ var stagedWatches = kind.PerPrestage(kind.Zero[sync.Map])
 // missingWatches holds the registrations that adopted sets still lack.
 var missingWatches = kind.PerRestore(func() *map[*image.File][]image.Watch { return &map[*image.File][]image.Watch{} })
 
-func stageWatches(ctx context.Context, p *kind.Prestaged, shell *parasite.Process, process *image.Process) error {
-	s := kind.StagedFilesOf(p)
+func stageWatches(r *kind.ProcessRestore) error {
+	s, process := kind.StagedFilesOf(r.Prestaged), r.Process
 	for _, d := range process.Descriptors {
 		own, staged := s.FD(d.File)
 		if !staged || s.Inventory.Files[d.File].Kind != image.FileEpoll {
@@ -62,14 +64,14 @@ func stageWatches(ctx context.Context, p *kind.Prestaged, shell *parasite.Proces
 		if len(watches) == 0 {
 			continue
 		}
-		if _, done := stagedWatches(p).LoadOrStore(d.File, watches); done {
+		if _, done := stagedWatches(r.Prestaged).LoadOrStore(d.File, watches); done {
 			continue
 		}
-		set, err := kind.Give(ctx, shell, own)
+		set, err := kind.Give(r.Ctx, r.Shell, own)
 		if err != nil {
 			return err
 		}
-		script := kind.NewScript(ctx, shell)
+		script := kind.NewScript(r.Ctx, r.Shell)
 		for _, w := range watches {
 			script.Add(registration(int(set), w))
 		}
@@ -81,7 +83,8 @@ func stageWatches(ctx context.Context, p *kind.Prestaged, shell *parasite.Proces
 	return nil
 }
 
-func adoptEpolls(r *kind.TreeRestore, s *kind.StagedFiles) error {
+func adoptEpolls(r *kind.TreeRestore) error {
+	s := kind.StagedFilesOf(r.Prestaged)
 	for i := range r.Image.Files {
 		f := &r.Image.Files[i]
 		// Restoring a disabled one-shot registration consumes events, so it needs an empty set.

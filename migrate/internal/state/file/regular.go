@@ -1,6 +1,7 @@
 package file
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"sync"
@@ -139,16 +140,17 @@ func OpenPlainFiles(r *kind.TreeRestore) error {
 	})
 }
 
-// HoldPlainFiles prepares OpenPlainFiles during pre-copy. r is a restore of the inventory.
-func HoldPlainFiles(r *kind.TreeRestore) {
+// StagedPaths prepares OpenPlainFiles during pre-copy.
+var StagedPaths = kind.Prestage{Prepare: func(_ context.Context, r *kind.TreeRestore) error {
 	room := kind.OwnHardLimit(unix.RLIMIT_NOFILE) / 8
 	kind.EachFile(r.Image, func(h kind.HeldFile) {
-		if h.Kind == image.FileRegular && h.Removed == nil && !h.Carried && room > 0 && !r.Namespace.Several {
+		if h.Kind == image.FileRegular && h.Removed == nil && !h.Carried && room > 0 && !r.Namespace.Several && !r.Prestaged.NoFastPath {
 			kind.HeldPathsOf(r.Prestaged).Hold(r.Seen, r.Namespace, h.File)
 			room--
 		}
 	})
-}
+	return nil
+}}
 
 // OpenNamed opens what this host has at the path of a file, or will have.
 func OpenNamed(r *kind.TreeRestore, f *image.File, flags int) (int, error) {

@@ -1,6 +1,7 @@
 package netsock
 
 import (
+	"context"
 	"net/netip"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
@@ -11,13 +12,33 @@ import (
 // StagedConnections creates a socket for each connection of the inventory during pre-copy: bound, but not
 // connected, and in its descriptor tables and epoll sets. The freeze connects it. That of an idle
 // connection is connected before (early.go).
-var StagedConnections = kind.FileStage{Create: prepareConnections, Adopt: adoptConnections}
+var StagedConnections = kind.Prestage{Prepare: prepareConnections, Reconcile: adoptConnections}
 
-func prepareConnections(s *kind.StagedFiles) {
-	m := s.Inventory
+// IdleConnections connects the sockets of idle connections during pre-copy.
+var IdleConnections = kind.Prestage{
+	Source: &kind.PrestageSource{Wanted: MayHaveEarly, Dump: dumpIdle, Confirm: ConfirmEarly},
+	Prepare: func(_ context.Context, r *kind.TreeRestore) error {
+		return PrestagedConnections(r.Prestaged).makeFrom(kind.StagedFilesOf(r.Prestaged), r.Prestaged.Received, r.Image.Addresses)
+	},
+	Reconcile: func(r *kind.TreeRestore) error { return PrestagedConnections(r.Prestaged).Keep(r.Image) },
+}
+
+// PrestagedConnections returns the connections that IdleConnections has created.
+var PrestagedConnections = kind.PerPrestage(kind.Zero[EarlyConnections])
+
+func dumpIdle(d *kind.TreeDump, pids []int, into *image.Early) error {
+	seen, err := LookEarly(d, pids)
+	if err == nil {
+		into.Connections = seen.Connections
+	}
+	return err
+}
+
+func prepareConnections(_ context.Context, r *kind.TreeRestore) error {
+	s, m := kind.StagedFilesOf(r.Prestaged), r.Image
 	restorer, err := tcprepair.NewRestorer()
 	if err != nil {
-		return
+		return nil //nolint:nilerr // a restore that needs it reports this
 	}
 	for i := range m.Files {
 		f := &m.Files[i]
@@ -29,6 +50,7 @@ func prepareConnections(s *kind.StagedFiles) {
 			s.Add(i, fd)
 		}
 	}
+	return nil
 }
 
 // canPrepare selects the connections that a restore would bind to an address that this host does not have yet.
@@ -45,7 +67,8 @@ type preparedConnection struct {
 }
 
 // adoptConnections keeps the sockets whose connections still have the same ends and settings.
-func adoptConnections(r *kind.TreeRestore, s *kind.StagedFiles) error {
+func adoptConnections(r *kind.TreeRestore) error {
+	s := kind.StagedFilesOf(r.Prestaged)
 	early := PrestagedConnections(r.Prestaged)
 	var late []preparedConnection
 	for i := range r.Image.Files {

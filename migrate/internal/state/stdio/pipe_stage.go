@@ -1,6 +1,7 @@
 package stdio
 
 import (
+	"context"
 	"errors"
 
 	"golang.org/x/sys/unix"
@@ -10,7 +11,7 @@ import (
 )
 
 // StagedPipes creates empty pipes during pre-copy. The freeze only writes their content.
-var StagedPipes = kind.FileStage{Create: stagePipes, Adopt: adoptPipes}
+var StagedPipes = kind.Prestage{Prepare: stagePipes, Reconcile: adoptPipes}
 
 // simplePipes lists the read and write ends of the unnamed pipes that have exactly these two descriptions and no packets.
 func simplePipes(m *image.Image) (all [][2]image.Index) {
@@ -37,12 +38,12 @@ func simplePipes(m *image.Image) (all [][2]image.Index) {
 	return all
 }
 
-func stagePipes(s *kind.StagedFiles) {
-	m := s.Inventory
+func stagePipes(_ context.Context, r *kind.TreeRestore) error {
+	s, m := kind.StagedFilesOf(r.Prestaged), r.Image
 	for _, files := range simplePipes(m) {
 		var ends [2]int
 		if s.Full() || unix.Pipe2(ends[:], unix.O_CLOEXEC|unix.O_NONBLOCK) != nil {
-			return
+			break
 		}
 		reader := &m.Files[files[0]]
 		p := &m.Pipes[reader.Pipe]
@@ -55,9 +56,11 @@ func stagePipes(s *kind.StagedFiles) {
 		s.Add(files[0], ends[0])
 		s.Add(files[1], ends[1])
 	}
+	return nil
 }
 
-func adoptPipes(r *kind.TreeRestore, s *kind.StagedFiles) error {
+func adoptPipes(r *kind.TreeRestore) error {
+	s := kind.StagedFilesOf(r.Prestaged)
 	var writers []image.Index
 	for _, files := range simplePipes(r.Image) {
 		reader, writer := s.Candidate(r, files[0]), s.Candidate(r, files[1])

@@ -43,7 +43,6 @@ var Credentials = kind.Process{
 			c.Warn(migrate.CodePrivilege, hint, "the bounding set of process %d will lose capabilities that the destination agent lacks: %s", p.PID, capabilityNames(bounding&^own))
 		}
 	},
-	PerThread: true,
 	Restore: func(r *kind.ProcessRestore) error {
 		own, bounding := kind.OwnCapabilities(), rights.Bounding()
 		unitUsers := r.Namespace.For(r.Process.PID).User

@@ -70,8 +70,8 @@ func FitsLayout(mappings []image.Mapping) func(*image.Thread) bool {
 	}
 }
 
-// ParkThreads gives the threads of a restore their registrations, after their credentials, and parks them.
-func ParkThreads(r *kind.ProcessRestore) error {
+// parkThreads gives the threads of a restore their registrations, after their credentials, and parks them.
+func parkThreads(r *kind.ProcessRestore) error {
 	if err := errors.Join(r.EachThread(addRegistrations), mustNotHaveGained(r)); err != nil {
 		return err
 	}

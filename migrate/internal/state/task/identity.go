@@ -190,7 +190,6 @@ var Personality = kind.Process{
 		}
 		return nil
 	},
-	PerThread: true,
 	Restore: func(r *kind.ProcessRestore) error {
 		own, _, _ := unix.Syscall(unix.SYS_PERSONALITY, unchangedPersonality, 0, 0) // which never fails
 		return r.EachThread(func(b *parasite.Batch, t *image.Thread) {
@@ -224,8 +223,7 @@ var Membarrier = kind.Process{
 		})
 		return nil
 	},
-	Prestage: registerBarriers,
-	Restore:  func(r *kind.ProcessRestore) error { return registerBarriers(r.Ctx, r.Prestaged, r.Shell, r.Process) },
+	Restore: registerBarriers,
 }
 
 // registerAll are the commands that register: GLOBAL_EXPEDITED, PRIVATE_EXPEDITED,

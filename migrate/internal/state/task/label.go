@@ -47,7 +47,6 @@ var Label = kind.Process{
 			return // the other threads usually have the same label
 		}
 	},
-	PerThread: true,
 	Restore: func(r *kind.ProcessRestore) error {
 		actions := make(map[string]labelStep)
 		for t := range r.Unfinished() {

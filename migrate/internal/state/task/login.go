@@ -39,7 +39,6 @@ var Login = kind.Process{
 			c.BlockUnless(c.Consent, migrate.CodePrivilege, "run the destination agent as a system service, or give it CAP_AUDIT_CONTROL", "the destination's audit log would attribute process %d to user %d", p.PID, own)
 		}
 	},
-	PerThread: true,
 	Restore: func(r *kind.ProcessRestore) error {
 		if own, err := ownLogin(); err != nil || own == r.Process.Login {
 			return err

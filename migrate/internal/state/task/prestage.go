@@ -1,16 +1,39 @@
 package task
 
 import (
-	"context"
 	"fmt"
+	"slices"
 	"sync"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
-	"github.com/pagurus-project/pagurus/parasite"
 )
+
+// The settings that skeletons get during pre-copy.
+var (
+	StagedActions    = kind.Prestage{InSkeleton: prestageActions}
+	StagedScheduling = kind.Prestage{InSkeleton: prestageScheduling}
+	StagedBarriers   = kind.Prestage{InSkeleton: registerBarriers}
+	StagedThreads    = kind.Prestage{InSkeleton: finishThreads}
+)
+
+// threadKinds restore nothing but [kind.ProcessRestore.Unfinished] threads. They have the order of a full restore.
+var threadKinds = []kind.Process{ThreadRegistrations, Personality, Login, Credentials, Label, {Name: "threads", Restore: parkThreads}}
+
+// finishThreads gives the threads in r.Finished their credentials and registrations, and parks them.
+func finishThreads(r *kind.ProcessRestore) error {
+	if len(r.Finished) == 0 {
+		return nil
+	}
+	p := *r.Process
+	p.Threads = slices.DeleteFunc(slices.Clone(p.Threads), func(t image.Thread) bool { return r.Finished[t.TID] == nil })
+	for i := range p.Threads {
+		p.Threads[i].Filters = nil // the main thread installs them in the freeze
+	}
+	return (&kind.ProcessRestore{TreeRestore: r.TreeRestore, Ctx: r.Ctx, Shell: r.Shell, Process: &p}).Run(threadKinds)
+}
 
 // threadScheduling is what restoreScheduling sets.
 type threadScheduling struct {
@@ -40,9 +63,10 @@ var stagedScheduling = kind.PerPrestage(kind.Zero[sync.Map])
 
 // prestageScheduling sets only what a later restore overwrites completely, because new threads and processes
 // inherit it. It does not slow the main thread down, which builds the skeleton.
-func prestageScheduling(_ context.Context, p *kind.Prestaged, shell *parasite.Process, from *image.Process) error {
+func prestageScheduling(r *kind.ProcessRestore) error {
+	p, shell, from := r.Prestaged, r.Shell, r.Process
 	// A higher score would make the skeleton a victim of the OOM killer during pre-copy.
-	if _, done := stagedScheduling(p).Load(shell); !done && from.OOMScoreAdj <= 0 && restoreProcessScheduling(shell, from) == nil {
+	if from.OOMScoreAdj <= 0 && restoreProcessScheduling(shell, from) == nil {
 		stagedScheduling(p).Store(shell, processSchedulingOf(from))
 	}
 	for i := range from.Threads {
@@ -51,7 +75,7 @@ func prestageScheduling(_ context.Context, p *kind.Prestaged, shell *parasite.Pr
 		if thread == nil || t.TID == shell.PID() && s.Scheduling.Nice != 0 || s.Pinned || s.Scheduling != (image.Scheduling{Nice: s.Scheduling.Nice}) {
 			continue
 		}
-		if _, done := stagedScheduling(p).Load(thread); !done && restoreScheduling(t) == nil { // the restore reports a failure
+		if restoreScheduling(t) == nil { // the restore reports a failure
 			stagedScheduling(p).Store(thread, s)
 		}
 	}
@@ -82,19 +106,17 @@ func hasScheduling(r *kind.ProcessRestore, t *image.Thread) (bool, error) {
 
 // registerBarriers makes a process's membarrier(2) registrations. With several threads each first one waits for an RCU grace
 // period, and a repeated one returns at once. They cannot be undone, but they only permit further commands.
-func registerBarriers(ctx context.Context, staged *kind.Prestaged, shell *parasite.Process, p *image.Process) error {
-	if known, _ := stagedBarriers(staged).Swap(shell, p.Membarrier); known == p.Membarrier {
+func registerBarriers(r *kind.ProcessRestore) error {
+	p := r.Process
+	if staged := r.Prestaged.Skeletons[r.Shell]; staged != nil && staged.Membarrier == p.Membarrier {
 		return nil
 	}
-	b := shell.First().Batch(ctx)
+	b := r.Batch()
 	for bit := range 32 {
 		if command := uint64(1) << bit; p.Membarrier&command&registerAll != 0 {
 			b.Call(unix.SYS_MEMBARRIER, uintptr(command), 0, 0)
 		}
 	}
 	// One that this kernel does not offer was not of use at the source's either.
-	return b.Run(ctx)
+	return b.Run(r.Ctx)
 }
-
-// stagedBarriers maps skeletons to the commands that they have registered.
-var stagedBarriers = kind.PerPrestage(kind.Zero[sync.Map])

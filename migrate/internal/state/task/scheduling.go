@@ -71,7 +71,6 @@ var Scheduling = kind.Process{
 		checkClamps(c, p)
 		checkPolicies(c, p)
 	},
-	Prestage: prestageScheduling,
 	Restore: func(r *kind.ProcessRestore) error {
 		if staged, _ := stagedScheduling(r.Prestaged).Load(r.Shell); staged != processSchedulingOf(r.Process) || r.Shares() {
 			if err := restoreProcessScheduling(r.Shell, r.Process); err != nil {

@@ -53,8 +53,7 @@ var SignalActions = kind.Process{
 		}
 		return nil
 	},
-	Prestage: prestageActions,
-	Restore:  restoreActions,
+	Restore: restoreActions,
 }
 
 // IgnoreChildren has a shell, and all that it clones, ignore what becomes of its children: those that end

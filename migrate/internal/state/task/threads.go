@@ -37,9 +37,8 @@ var ThreadRegistrations = kind.Process{
 		}
 		return nil
 	},
-	Refresh:   refreshThreads,
-	Check:     checkRegisters,
-	PerThread: true,
+	Refresh: refreshThreads,
+	Check:   checkRegisters,
 	// The rest is set by registerThreads. A policy is needed now, as it decides where locked memory is placed.
 	Restore: func(r *kind.ProcessRestore) error {
 		return r.EachThread(func(b *parasite.Batch, t *image.Thread) {

@@ -18,7 +18,7 @@ import (
 var File = kind.File{Dump: dumpRing, Check: checkRing, Open: openRing}
 
 // Tree ties the mappings to their rings, and creates rings during pre-copy.
-var Tree = kind.Tree{Dump: finishDump, Prestage: prestage, Restore: createOutside}
+var Tree = kind.Tree{Dump: finishDump, Restore: createOutside}
 
 const withoutRing = "restart the program with io_uring disabled"
 

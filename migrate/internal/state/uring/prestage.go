@@ -18,16 +18,14 @@ import (
 // worthPrestaging is the number of requests from which replaying them would show in the downtime.
 const worthPrestaging = 10_000
 
-var prestage = &kind.Prestage{
+// StagedRings advances the counters of new rings during pre-copy.
+var StagedRings = kind.Prestage{Prepare: createEarly, Source: &kind.PrestageSource{
 	Wanted: func(d *kind.TreeDump, pids []int) bool { return len(earlyRings(d, pids)) > 0 },
 	Dump: func(d *kind.TreeDump, pids []int, into *image.Early) error {
 		into.Rings = earlyRings(d, pids)
 		return nil
 	},
-	Create:    createEarly,
-	Confirm:   func(*kind.TreeDump) error { return nil },
-	Reconcile: func(*kind.Prestaged, *image.Image) error { return nil },
-}
+}}
 
 // earlyRings returns lower bounds of the final counters. A ring that cannot be read now is left to the freeze.
 func earlyRings(d *kind.TreeDump, pids []int) (all []image.EarlyRing) {
@@ -70,8 +68,9 @@ func (s *earlyState) Close() error {
 	return errors.Join(errs...)
 }
 
-func createEarly(ctx context.Context, p *kind.Prestaged, from *image.Early, _ *image.Image) error {
-	for _, r := range from.Rings {
+func createEarly(ctx context.Context, inventory *kind.TreeRestore) error {
+	p := inventory.Prestaged
+	for _, r := range p.Received.Rings {
 		if isBound(r.RingShape) {
 			return errors.New("a ring that is bound to a thread cannot be pre-staged")
 		}
