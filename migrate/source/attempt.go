@@ -17,6 +17,7 @@ type attempt struct {
 	config    Config
 	plan      Plan // the undo journal
 	recovered bool // only the journal is known
+	workload  workloadSteps
 	processes tracee.Tree
 	dump      *kind.TreeDump // nil if recovered
 	image     *image.Image   // taken at the freeze

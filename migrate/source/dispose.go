@@ -40,7 +40,7 @@ func (m *Migration) dispose(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), undoTimeout)
 	defer cancel()
 	m.network.EndOrphans() // while the resets of that are dropped for certain
-	if err := m.forwardHeld(ctx); err != nil {
+	if err := m.workload.forwardHeld(ctx); err != nil {
 		return err
 	}
 	if err := m.network.ForwardStaying(ctx); err != nil { // to be tried again
@@ -62,7 +62,7 @@ func (m *Migration) dispose(ctx context.Context) error {
 		m.network.Silence()
 		errs = append(errs, task.DisownMutexes(slices.DeleteFunc(slices.Clone(m.processes), (*tracee.Process).Exited).PIDs()))
 	}
-	if err := m.retire(ctx); err != nil {
+	if err := m.workload.retire(ctx); err != nil {
 		return errors.Join(append(errs, err)...)
 	}
 	stays := cmp.Or(m.tree.keptInit(ctx), m.tree.standIn())
@@ -77,7 +77,11 @@ func (m *Migration) dispose(ctx context.Context) error {
 	if err := m.tree.killOthers(stays); err != nil { // nothing of the tree must run on here, even if the plan did not know it
 		return errors.Join(append(errs, err)...)
 	}
-	for _, p := range m.reapOrder() {
+	order := slices.Clone(m.processes)
+	if m.isContainer() { // its init cannot exit while a tracer holds another process of the namespace
+		slices.Reverse(order)
+	}
+	for _, p := range order {
 		if p == stays {
 			errs = append(errs, m.tree.vacate(ctx, p))
 			continue

@@ -15,7 +15,7 @@ import (
 
 // takeImage reads the state of the stopped tree, except for memory and socket queues.
 func (f *freeze) takeImage(ctx context.Context) error {
-	if err := f.checkOutsiders(ctx, 0); err != nil {
+	if err := f.workload.checkOutsiders(ctx, 0); err != nil {
 		return err
 	}
 	var err error

@@ -90,7 +90,7 @@ func (f *freeze) sendState(ctx context.Context, message uint8) error {
 	if err := anon.NoteEvents(f.dump); err != nil {
 		return err
 	}
-	if err := f.finishWorkload(ctx); err != nil {
+	if err := f.workload.completeImage(ctx); err != nil {
 		return err
 	}
 	state, err := f.stream.encodeImage(f.image.Renumbered(ns.Own(f.dump)), f.config.Options.Verify)

@@ -79,7 +79,7 @@ func (f *freeze) run(ctx context.Context) (err error) {
 
 // prepare does all that is possible while the tree runs.
 func (f *freeze) prepare(ctx context.Context) error {
-	if err := f.checkOutsiders(ctx, outsiderTimeout); err != nil {
+	if err := f.workload.checkOutsiders(ctx, outsiderTimeout); err != nil {
 		return err
 	}
 	anon.NoteWatches(f.dump, f.pids())
@@ -203,7 +203,7 @@ func (f *freeze) transfer(ctx context.Context) error {
 		cancel()
 	}
 	if err == nil {
-		err = errors.Join(f.tree.stopLeaders(ctx), f.planForward(ctx, reply.Addresses))
+		err = errors.Join(f.tree.stopLeaders(ctx), f.workload.planForward(ctx, reply.Addresses))
 	}
 	if err != nil {
 		return err

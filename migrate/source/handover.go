@@ -67,9 +67,5 @@ func (m *Migration) forwardSoon() {
 	}
 	ctx, cancel := context.WithTimeout(m.host.alive, forwardTimeout)
 	defer cancel()
-	if m.ownNetwork() {
-		_ = m.depart(ctx) // Dispose tries again
-		return
-	}
-	m.network.ForwardSoon(ctx)
+	m.workload.forwardEarly(ctx)
 }

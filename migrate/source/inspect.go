@@ -90,11 +90,11 @@ func (m *Migration) inspect(ctx context.Context) (*image.Image, error) {
 	if err := m.tree.enclose(ctx); err != nil {
 		return nil, err
 	}
-	if err := m.checkOutsiders(ctx, outsiderTimeout); err != nil {
+	if err := m.workload.checkOutsiders(ctx, outsiderTimeout); err != nil {
 		return nil, err
 	}
 	if !m.config.Checkpoint || !m.config.Options.Rehearse { // it leaves
-		for _, pid := range m.plainRoots() {
+		for _, pid := range m.workload.plainRoots() {
 			if err := m.checkSupervisor(pid); err != nil {
 				return nil, err
 			}
@@ -146,7 +146,7 @@ func (m *Migration) inspect(ctx context.Context) (*image.Image, error) {
 		return nil, err
 	}
 	m.dump.Warnings = append(m.dump.Warnings, m.storage.remembered.warnings...)
-	err = errors.Join(file.AddDigests(ctx, m.dump, inventory.Files), m.describeWorkload(ctx, inventory))
+	err = errors.Join(file.AddDigests(ctx, m.dump, inventory.Files), m.workload.completeInventory(ctx, inventory))
 	return inventory.Renumbered(ns.Own(m.dump)), err
 }
 

@@ -11,26 +11,26 @@ import (
 )
 
 // layers describes the workload's layers without the carried directories.
-func (m *Migration) layers(carried []string) (mirror.Layers, error) {
-	l, err := mirror.NewLayers(m.workload().Layers, carried)
-	l.Upper, l.Only = map[string]string{"/": m.host.config.Managed.Upper}, m.host.config.Managed.Partial
+func (m managedTree) layers(carried []string) (mirror.Layers, error) {
+	l, err := mirror.NewLayers(m.Workload.Layers, carried)
+	l.Upper, l.Only = map[string]string{"/": m.Upper}, m.Partial
 	return l, err
 }
 
 // outlineLayers lets the destination's preflight see the directories and links of the layers.
-func (m *Migration) outlineLayers(ctx context.Context) ([]byte, error) {
+func (m managedTree) outlineLayers(ctx context.Context) ([]byte, error) {
 	layers, err := m.layers(nil)
 	if err != nil {
 		return nil, err
 	}
 	layers.Roots = slices.DeleteFunc(layers.Roots, func(root string) bool { return layers.Only[root] != nil })
-	return mirror.Outline(ctx, layers, m.workload().Layers)
+	return mirror.Outline(ctx, layers, m.Workload.Layers)
 }
 
-// startLayers returns the layers that the mirror is to send. There are none for a plain
-// tree, or for a destination of the second release, which gets them from sendLegacyLayers.
-func (m *Migration) startLayers(ctx context.Context, heard *replies) (mirror.Layers, error) {
-	if m.workload() == nil || len(m.workload().Layers) == 0 {
+// startLayers returns the layers that the mirror is to send. There are none for
+// a destination of the second release, which gets them from sendLegacyLayers.
+func (m managedTree) startLayers(ctx context.Context, heard *replies) (mirror.Layers, error) {
+	if len(m.Workload.Layers) == 0 {
 		return mirror.Layers{}, nil
 	}
 	layers, err := m.layers(m.dump.Mirrored)
@@ -40,7 +40,7 @@ func (m *Migration) startLayers(ctx context.Context, heard *replies) (mirror.Lay
 	if reply, err := m.stream.barrier(ctx, heard, wire.AskLayers); err != nil || reply.Layers {
 		return layers, err
 	}
-	m.storage.legacy = mirror.NewLegacySender(mirror.SenderConfig{Layers: layers, Writes: m.trackWrites(), Names: dirwatch.New()}, m.workload().Layers)
+	m.storage.legacy = mirror.NewLegacySender(mirror.SenderConfig{Layers: layers, Writes: m.trackWrites(), Names: dirwatch.New()}, m.Workload.Layers)
 	return mirror.Layers{}, nil
 }
 

@@ -85,7 +85,7 @@ type Measured struct {
 }
 
 // A Migration is one attempt to move a process away. It sequences its parts, which
-// share the attempt and never call back.
+// share the attempt. Only the steps of the workload call back.
 type Migration struct {
 	mu sync.Mutex // one method at a time; guards everything but gauges
 	*attempt
@@ -125,6 +125,7 @@ const (
 
 func newMigration(a *attempt, group groupSet) *Migration {
 	m := &Migration{attempt: a}
+	a.workload = stepsOf(m)
 	m.network.Config = traffic.Config{
 		Tree: &a.processes, Dump: a.dump, Addresses: a.config.Addresses, DropConnections: a.config.Options.DropConnections,
 		Plan: &a.plan, Save: a.save, Lose: a.lose,
@@ -182,7 +183,8 @@ func (h *Host) Start(ctx context.Context, c Config) (*Migration, error) {
 		dump:      h.newDump(c.Options.Consent()),
 	}, group)
 	ns.NoteNamespace(m.dump, c.PID)
-	if err := m.manage(); err != nil {
+	m.dump.Root = c.PID
+	if err := m.workload.prepareDump(); err != nil {
 		return nil, errors.Join(err, p.Close())
 	}
 	m.storage.remembered = remembered

@@ -70,7 +70,7 @@ func (m *Migration) HandOver(ctx context.Context) (withheld bool, err error) {
 		return false, nil
 	}
 	m.network.EndOrphans()
-	if err := m.forwardHeld(ctx); err != nil {
+	if err := m.workload.forwardHeld(ctx); err != nil {
 		return true, err
 	}
 	if err := m.network.ForwardStaying(ctx); err != nil {

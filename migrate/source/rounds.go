@@ -322,7 +322,7 @@ func (m *Migration) look(ctx context.Context, n uint32) (*image.Layout, error) {
 }
 
 func (m *Migration) sendLayout(ctx context.Context, s *precopy.Survey, last bool) error {
-	s.Layout.Container = m.workload().Container()
+	s.Layout.Container = m.isContainer()
 	message, layout, err := m.stream.encodeLayout(s.Layout.Renumbered(ns.Own(m.dump)), last)
 	if err != nil {
 		return fmt.Errorf("encoding the layout: %w", err)

@@ -57,7 +57,7 @@ func (h *Host) Keep(dir string) { h.stale, h.ledger = stale.In(dir), stale.Ledge
 // startStorage answers the destination's probes, learns what to carry, and starts tracking it.
 func (m *Migration) startStorage(ctx context.Context, heard *replies) error {
 	if m.storage.offer == nil {
-		if m.workload() != nil {
+		if m.host.config.Managed != nil {
 			return errors.New("the destination does not accept the workload's files")
 		}
 		if len(m.config.Options.CarryDirectories) > 0 && !m.config.Checkpoint {
@@ -84,7 +84,7 @@ func (m *Migration) startStorage(ctx context.Context, heard *replies) error {
 	if !m.dump.CarryFiles && len(m.dump.Logs) == 0 {
 		return nil
 	}
-	layers, err := m.startLayers(ctx, heard)
+	layers, err := m.workload.startLayers(ctx, heard)
 	if err != nil {
 		return err
 	}
@@ -251,7 +251,7 @@ func (m *Migration) planStaleCopies() error {
 }
 
 func (m *Migration) recordStaleCopies() {
-	if m.workload() != nil {
+	if m.host.config.Managed != nil {
 		_ = m.host.ledger.Remember(stale.Workload, nil) // or its next arrival replaces the entry
 	}
 	if len(m.plan.Carried) > 0 {

@@ -106,7 +106,7 @@ func (t *processTree) joinAll(ctx context.Context) (some bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	orphans, err := t.unitOrphans()
+	orphans, err := t.workload.orphans()
 	if err != nil {
 		return false, err
 	}

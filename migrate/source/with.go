@@ -50,19 +50,6 @@ func (m *Migration) checkClocks() {
 	}
 }
 
-// plainRoots returns the named processes that no manager stops for the migration.
-func (a *attempt) plainRoots() (pids []int) {
-	if a.workload() == nil {
-		return append([]int{a.config.PID}, a.config.Options.With...)
-	}
-	for _, c := range a.workload().With {
-		if c.Manager == "" {
-			pids = append(pids, c.PID)
-		}
-	}
-	return pids
-}
-
 // A groupSet freezes a tree whose roots are in different cgroups. Each of these gets a child
 // cgroup, so that no process leaves its own.
 type groupSet struct{ freezer.Set }

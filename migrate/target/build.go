@@ -72,9 +72,8 @@ func (s *Shell) build(ctx context.Context, m *image.Image) error {
 	if err := awaitClocks(ctx, r, s.builder.processes[0].PID()); err != nil { // all share a time namespace
 		return err
 	}
-	streams, provided := s.managed.inherited()
-	stdio.UseInherited(r, streams)
-	r.Provided = provided
+	stdio.UseInherited(r, s.managed.streams)
+	r.Provided = s.managed.provided
 	shells := s.builder.shells()
 	if err := errors.Join(lifecycle.Complete(ctx, r, shells, finished), r.Close()); err != nil {
 		s.plan.IPC = ipc.Made(r) // what was in the way is somebody else's

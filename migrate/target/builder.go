@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
+	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/stdio"
@@ -231,14 +232,14 @@ func (b *builder) makeProcess(ctx context.Context, p, parent *process, state *im
 // cloneProcess makes a process as its parent's child, or as an orphan if that stays behind or is in another session.
 func (b *builder) cloneProcess(ctx context.Context, parent *process, state *image.ProcessState) (made *process, err error) {
 	args := parasite.CloneArgs{Flags: uint64(state.Shares), TID: state.PID, ExitSignal: unix.Signal(state.ExitSignal)}
-	root := b.managed != nil && len(b.processes) == 0
+	root := b.managed.workload != nil && len(b.processes) == 0
 	if !root {
 		b.awaitFree(ctx, state.PID) // who had the id may just have been ended
 	}
 	switch {
 	case root:
 		made, err = b.makeRoot(ctx, state)
-	case parent == nil && b.managed.isCompanion(state.PID):
+	case parent == nil && b.managed.groups[state.PID] != freezer.Group{}:
 		made, err = b.makeCompanion(ctx, state)
 	case parent == nil || parent.session != state.SID && state.SID != state.PID:
 		made, err = b.cloneOrphan(ctx, parent, state)

@@ -39,11 +39,6 @@ func (m *managed) findCompanions(root string, plain freezer.Group) (err error) {
 	return nil
 }
 
-// isCompanion reports the root of a companion. m may be nil.
-func (m *managed) isCompanion(pid int) bool {
-	return m != nil && slices.ContainsFunc(m.workload.With, func(c image.Companion) bool { return c.PID == pid })
-}
-
 // beside returns the root of the companion unit that an orphan belongs to, or 0.
 func (b *builder) beside(pid int) int {
 	if !b.plan.Several {
@@ -54,7 +49,7 @@ func (b *builder) beside(pid int) int {
 
 // makeCompanion creates the root of a companion.
 func (b *builder) makeCompanion(ctx context.Context, state *image.ProcessState) (*process, error) {
-	m := b.managed
+	m := &b.managed
 	c := m.workload.With[slices.IndexFunc(m.workload.With, func(c image.Companion) bool { return c.PID == state.PID })]
 	if state.SID != state.PID { // only a member of the session can create it
 		if leader, ok := m.groups[state.SID]; !ok || leader != m.groups[state.PID] {

@@ -85,7 +85,7 @@ func (h *Host) Close() {
 // Check compares what a tree needs with what this host has. It changes nothing. If the inventory has a life, the tree comes
 // home, and who has the first process's id stands in for it.
 func (h *Host) Check(ctx context.Context, inventory *image.Image, o migrate.Options) (blockers, warnings []migrate.Finding, err error) {
-	c, err := h.check(ctx, inventory, &o, nil, "")
+	c, err := h.check(ctx, inventory, &o, &managed{}, "")
 	if err != nil {
 		return nil, nil, err
 	}
@@ -128,8 +128,8 @@ func (h *Host) check(ctx context.Context, inventory *image.Image, o *migrate.Opt
 	c := h.newCheck(ctx, inventory, *o, limit)
 	c.Seen = kind.NewSeen(limit)
 	c.Seen.ActAs(inventory)
-	_, c.Provided = m.inherited()
-	if c.Storage, err = h.newStorage(inventory, report, *o, m, migration); err != nil {
+	c.Provided = m.provided
+	if c.Storage, err = h.newStorage(report, *o, m, migration); err != nil {
 		return nil, err
 	}
 	if limit != nil && o.CarryFiles != migrate.CarryNone {
@@ -306,7 +306,7 @@ func (h *Host) Reserve(ctx context.Context, c Config) (s *Shell, blockers, warni
 				return s, blockers, append(warnings, privateFallback(conflict.tid)), err
 			}
 			hint := privateHint
-			if workload != nil {
+			if c.Managed != nil {
 				hint = vacateHint(conflict.tid)
 			}
 			return nil, []migrate.Finding{migrate.Findingf(migrate.CodePIDTaken, "try again; "+hint, "%s", conflict)}, warnings, nil

@@ -73,7 +73,7 @@ func (s *Shell) growObjects(ctx context.Context, objects []image.Object) error {
 			continue
 		}
 		file, err := s.makeObject(ctx, o)
-		if err == nil && s.managed != nil && o.Kind == image.ObjectCarried { // the skeleton maps it
+		if err == nil && s.managed.workload != nil && o.Kind == image.ObjectCarried { // the skeleton maps it
 			file, err = ns.ReopenInMounts(s.writerOf(file), file, unix.O_RDWR)
 		}
 		if err != nil {

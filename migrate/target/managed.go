@@ -58,9 +58,9 @@ type Managed struct {
 	Pager func(context.Context, PagerRequest) error
 }
 
-// managed is the state of a reservation for a workload.
+// managed is the state of a reservation for a workload. It is empty for a plain tree.
 type managed struct {
-	*Managed
+	Managed
 	workload  *image.Workload // of the inventory
 	group     freezer.Set
 	groups    map[int]freezer.Group // of the companions, by PID
@@ -101,11 +101,11 @@ func (s *Shell) Wait() {
 	s.host.background.Wait()
 }
 
-// newManaged inspects the placeholder and applies the outline of the layers. It returns nil for a plain tree.
+// newManaged inspects the placeholder and applies the outline of the layers.
 func (h *Host) newManaged(c *Config) (*managed, error) {
 	w := c.Inventory.Workload
 	if c.Managed == nil && w == nil {
-		return nil, nil
+		return &managed{}, nil
 	}
 	if c.Managed == nil || w == nil {
 		return nil, errors.New("a container or unit needs both its description and its placeholder")
@@ -117,7 +117,7 @@ func (h *Host) newManaged(c *Config) (*managed, error) {
 		}
 	}
 	m := &managed{
-		Managed: c.Managed, workload: w, layers: mirror.NewLegacyReceiver(whole),
+		Managed: *c.Managed, workload: w, layers: mirror.NewLegacyReceiver(whole),
 		groups: make(map[int]freezer.Group), streams: make(map[int][]int), provided: make(map[string]int),
 	}
 	root, err := freezer.Mount()
@@ -174,8 +174,9 @@ func (m *managed) takeStreams(placeholder, of int) error {
 }
 
 // disposable reports paths in directories that were created for this migration. It is nil for a plain tree.
-func disposable(w *image.Workload, m *managed) (func(path string) bool, error) {
-	if m == nil {
+func (m *managed) disposable() (func(path string) bool, error) {
+	w := m.workload
+	if w == nil {
 		return nil, nil
 	}
 	fresh, err := mirror.NewLayers(slices.Concat(w.Layers, w.Borrowed, m.Fresh), nil)
@@ -190,7 +191,7 @@ func isRecreated(path string) bool {
 
 // manage points a new reservation at the workload's cgroup and namespaces.
 func (s *Shell) manage(m *managed) {
-	if s.managed = m; m == nil {
+	if s.managed = *m; m.workload == nil {
 		return
 	}
 	s.group, s.plan.Group, s.plan.MoreGroups, s.plan.Member = m.group, m.group.Dir(), m.group.Dirs()[1:], s.PID()
@@ -230,7 +231,7 @@ func (r *reservation) namespace() kind.Namespace {
 
 // seed gives a container's init the placeholder's PID.
 func (n *privateIDs) seed(m *managed) {
-	if m != nil {
+	if m.workload != nil {
 		n.host[1], n.own[m.Placeholder] = m.Placeholder, 1
 	}
 }
@@ -346,12 +347,12 @@ func filtersOf(p *parasite.Process) (all [][]byte, err error) {
 	return all, err
 }
 
-// adjust adapts the final image to the workload on this host. m may be nil.
+// adjust adapts the final image to the workload on this host.
 func (m *managed) adjust(ctx context.Context, img *image.Image) (err error) {
-	if (m == nil) != (img.Workload == nil) {
+	if (m.workload == nil) != (img.Workload == nil) {
 		return errors.New("the final image and the inventory disagree about the workload")
 	}
-	if m == nil {
+	if m.workload == nil {
 		return nil
 	}
 	if !slices.Equal(img.Workload.Layers, m.workload.Layers) || !slices.Equal(img.Workload.Carried, m.workload.Carried) {
@@ -392,37 +393,20 @@ func sameRules(f image.Filter, program []byte) bool {
 	return bytes.Equal(f.Program, program) || slices.Equal(rules(f.Program), rules(program))
 }
 
-// readdressing is empty if m is nil.
-func (m *managed) readdressing() image.Readdressing {
-	if m == nil {
-		return nil
-	}
-	return m.Addresses
-}
-
-// inherited returns the managers' standard streams and sockets. m may be nil.
-func (m *managed) inherited() (streams map[int][]int, provided map[string]int) {
-	if m == nil {
-		return nil, nil
-	}
-	return m.streams, m.provided
-}
-
-// applyLayer carries out the second release's message about the workload's layers. m may be nil.
+// applyLayer carries out the second release's message about the workload's layers.
 func (m *managed) applyLayer(payload []byte) error {
-	if m == nil {
+	if m.workload == nil {
 		return errUnrequested
 	}
 	return m.layers.Apply(payload)
 }
 
-// close closes the agent's copies of the managers' descriptors. m may be nil.
+// close closes the agent's copies of the managers' descriptors.
 func (m *managed) close() (err error) {
-	streams, provided := m.inherited()
-	for _, fd := range slices.AppendSeq(slices.Concat(slices.Collect(maps.Values(streams))...), maps.Values(provided)) {
+	for _, fd := range slices.AppendSeq(slices.Concat(slices.Collect(maps.Values(m.streams))...), maps.Values(m.provided)) {
 		err = errors.Join(err, os.NewSyscallError("close", unix.Close(fd)))
 	}
-	clear(streams)
-	clear(provided)
+	clear(m.streams)
+	clear(m.provided)
 	return err
 }

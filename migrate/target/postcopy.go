@@ -152,7 +152,7 @@ func (s *Shell) preparePostCopy(ctx context.Context) error {
 	switch {
 	case !s.config.Options.Mode.Lazy():
 		return nil
-	case s.managed == nil:
+	case s.managed.workload == nil:
 		p, err := s.host.pager(s.config.Migration, true)
 		if err == nil {
 			s.lazy.pager, s.lazy.forget = p, func() error { return s.host.ForgetMemory(s.config.Migration) }

@@ -28,7 +28,7 @@ func (h *Host) PreviewUnit(ctx context.Context, inventory *image.Image, o migrat
 		return nil, err
 	}
 	w, c := inventory.Workload, h.newCheck(ctx, inventory, o, nil)
-	if c.Storage, err = h.newStorage(inventory, report, o, nil, ""); err != nil {
+	if c.Storage, err = h.newStorage(report, o, &managed{}, ""); err != nil {
 		return nil, err
 	}
 	c.Storage.Stale = stale.In(view.Records).Index()

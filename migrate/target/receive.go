@@ -135,7 +135,7 @@ func (s *Shell) receive(ctx context.Context, receiver *pageserver.Receiver, prep
 		case wire.KindEarly:
 			seen, err := image.DecodeEarly(m.Payload)
 			if err == nil {
-				s.early.Received = seen.Readdressed(s.managed.readdressing())
+				s.early.Received = seen.Readdressed(s.managed.Addresses)
 				err = lifecycle.Prepare(ctx, s.inventoryRestore(), true)
 			}
 			if err != nil {
@@ -223,7 +223,7 @@ func (s *Shell) prepare(ctx context.Context, payload []byte, prepared func() err
 	if err != nil {
 		return false, err
 	}
-	m = m.Renumbered(s.ids.numbering()).Readdressed(s.managed.readdressing())
+	m = m.Renumbered(s.ids.numbering()).Readdressed(s.managed.Addresses)
 	if err := s.checkRights(ctx, m); err != nil {
 		return false, err
 	}
@@ -283,7 +283,7 @@ func (s *Shell) prepare(ctx context.Context, payload []byte, prepared func() err
 		}
 	}
 	var addresses []netip.Addr
-	if s.managed != nil && s.managed.Adjust != nil {
+	if s.managed.Adjust != nil {
 		addresses = s.managed.reachable
 	} else if len(s.arrival.Lodging.Flows) > 0 || m.Waiting > 0 {
 		// Where the source has found it, the network does.
@@ -326,11 +326,11 @@ func (s *Shell) takeLate(receiver *pageserver.Receiver) {
 				return
 			}
 			select {
-			case s.network.queues <- queues.Renumbered(s.ids.numbering()).Readdressed(s.managed.readdressing()):
+			case s.network.queues <- queues.Renumbered(s.ids.numbering()).Readdressed(s.managed.Addresses):
 			case <-s.ran: // nobody waits for them any more
 			}
 		case wire.KindPackets:
-			if <-s.ran; !s.gone && s.managed != nil && s.managed.Packets != nil {
+			if <-s.ran; !s.gone && s.managed.Packets != nil {
 				s.managed.Packets(m.Payload)
 			}
 		case wire.KindSignals:

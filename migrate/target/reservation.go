@@ -26,8 +26,8 @@ type reservation struct {
 	limits  cgroup.Limits // to be set on the group
 	rights  *rights.Limit // nil: unrestricted
 	ids     *privateIDs   // nil: the tree uses this host's PID namespace
-	managed *managed      // nil unless the tree is a container or unit
-	conn    net.Conn      // the page stream; nil before Receive and after Recover
+	managed managed
+	conn    net.Conn // the page stream; nil before Receive and after Recover
 }
 
 func (r *reservation) save() error { return r.config.Save(r.plan) }

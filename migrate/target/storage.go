@@ -10,7 +10,6 @@ import (
 	"slices"
 
 	"github.com/pagurus-project/pagurus/migrate"
-	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/file"
@@ -47,12 +46,12 @@ type probe struct {
 	remove func()
 }
 
-func (h *Host) newStorage(inventory *image.Image, report *datadir.Report, o migrate.Options, m *managed, migration string) (s kind.Storage, err error) {
+func (h *Host) newStorage(report *datadir.Report, o migrate.Options, m *managed, migration string) (s kind.Storage, err error) {
 	s = kind.Storage{Report: report, Directories: o.CarryDirectories, SetAside: asideID(o, migration)}
-	if m != nil {
+	if m.workload != nil {
 		s.Own = append(slices.Collect(maps.Values(m.Companions)), m.Placeholder)
 	}
-	if w := inventory.Workload; m != nil && len(w.Borrowed) > 0 {
+	if w := m.workload; w != nil && len(w.Borrowed) > 0 {
 		borrowed, err := mirror.NewLayers(w.Borrowed, o.CarryDirectories)
 		if err != nil {
 			return s, err
@@ -61,7 +60,7 @@ func (h *Host) newStorage(inventory *image.Image, report *datadir.Report, o migr
 	}
 	if report != nil {
 		s.Stale, s.Proofs, s.Rekeys = stale.In(h.kept).Index(), new(sharedfs.Proofs), report.Rekeys
-		s.Stale.Fresh, err = disposable(inventory.Workload, m)
+		s.Stale.Fresh, err = m.disposable()
 	}
 	return s, err
 }
