@@ -31,6 +31,7 @@ type callCase struct {
 // Objects that the cases use.
 const (
 	withFile      = `f = os.open(DIR + b"file", os.O_RDWR | os.O_CREAT); os.pwrite(f, bytes(4 * PAGE), 0); `
+	newThread     = `libc.pthread_create(ctypes.c_long(buf()), None, libc.pause, None)`
 	withPipe      = `r, w = os.pipe(); `
 	withPair      = `a, b = [s.detach() for s in socket.socketpair()]; os.write(b, bytes(64)); `
 	withEpoll     = withPipe + `e = must(291, 0); `
@@ -387,6 +388,32 @@ var memoryCalls = []callCase{
 		before: withMemory + `error = -raw(NR, 0x53564d41, 0, at, PAGE, 0); assert error in (0, 22)`, do: `call(0x53564d41, 0, at, PAGE, b"named", error=error)`,
 		shows: func(s *scripted, d dumped) bool { return (s.mapping(d, "at").Name != "") == (s.value("error") == 0) },
 	},
+	{number: unix.SYS_SET_ROBUST_LIST, name: "set_robust_list", alone: true, do: `call(PAGE, 24)`, shows: func(_ *scripted, d dumped) bool { return d.main.RobustList == 4096 }},
+	{number: unix.SYS_SIGALTSTACK, name: "sigaltstack", alone: true, do: `call(pack("3Q", mapped(16), 0, 16 * PAGE))`, shows: func(_ *scripted, d dumped) bool { return d.main.AltStack.Bytes == 16*4096 }},
+	{
+		number: unix.SYS_RSEQ, name: "rseq", alone: true, shows: func(_ *scripted, d dumped) bool { return d.main.Rseq.Signature == 7 },
+		do: `raw(NR, _thread.get_ident() + ctypes.c_long.in_dll(libc, "__rseq_offset").value, 32, 1, 0x53053053); call(mapped(), 32, 0, 7)`,
+	},
+	{number: unix.SYS_FORK, name: "fork", alone: true, do: `os.waitid(os.P_PID, call() or os._exit(0), os.WEXITED | os.WNOWAIT)`, shows: hasZombie},
+	{number: unix.SYS_CLONE, name: "clone a process", alone: true, do: `os.waitid(os.P_PID, call(17) or os._exit(0), os.WEXITED | os.WNOWAIT)`, shows: hasZombie},
+	{
+		number: unix.SYS_CLONE, name: "clone a thread", alone: true, shows: hasThreads(3),
+		do: `made.add(NR); libc.clone(libc.syscall, ctypes.c_long(mapped() + 4 * PAGE), 0x50f00, ctypes.c_long(34)) # pause`,
+	},
+	{number: unix.SYS_CLONE3, name: "pthread_create", alone: true, do: `made.add(NR); ` + newThread, shows: hasThreads(3)},
+	{number: unix.SYS_CLONE3, name: "a thread replaces the second", alone: true, do: `made.add(NR); in_thread(_thread.exit); ` + newThread + "\nwhile raw(234, pid, tid) == 0: pass", shows: hasThreads(2)},
+	{
+		number: unix.SYS_CLONE3, name: "a thread does not inherit the parent-death signal", unproven: true, shows: hasThreads(3),
+		before: `must(157, 1, 23); in_thread(lambda: must(157, 1, 23))`, do: `made.add(NR); ` + newThread,
+	},
+	{
+		number: unix.SYS_CLONE3, name: "a thread inherits from the second", alone: true,
+		before: `in_thread(lambda: (must(157, 38, 1), os.nice(3)))`, do: `made.add(NR); in_thread(lambda: ` + newThread + `)`,
+		shows: func(_ *scripted, d dumped) bool {
+			return len(d.Threads) == 3 && d.other.Credentials.NoNewPrivs && d.other.Scheduling != d.main.Scheduling
+		},
+	},
+	{number: unix.SYS_CLONE3, name: "posix_spawn", unproven: true, do: `made.add(NR); os.waitpid(os.posix_spawn("/bin/true", ["true"], {}), 0)`},
 	{number: unix.SYS_PRCTL, name: "unlisted prctl", do: `call(38, 1)`, shows: func(_ *scripted, d dumped) bool { return d.main.Credentials.NoNewPrivs }, unproven: true},
 	{number: unix.SYS_MLOCK, name: "mlock", before: withMapped, do: `call(at, PAGE)`, shows: mappingHas(func(m image.Mapping) bool { return m.Flags&image.FlagLocked != 0 })},
 	{number: unix.SYS_MUNLOCK, name: "munlock", before: withMapped + `must(149, at, PAGE)`, do: `call(at, PAGE)`, shows: mappingHas(func(m image.Mapping) bool { return m.Flags&image.FlagLocked == 0 })},
@@ -394,6 +421,12 @@ var memoryCalls = []callCase{
 	{number: unix.SYS_IO_URING_ENTER, name: "io_uring_enter waits", before: withUring, do: `block(ring, 0, 1, 1, sigset(1), 8)`, shows: waits},
 	{number: unix.SYS_IO_URING_ENTER, name: "io_uring_enter with a pending poll", before: withPipe + withUring, do: `submit(6, r, 0, 0, 0, 1); call(ring, 1)`, unproven: true, shows: func(s *scripted, d dumped) bool { return len(s.file(d, "ring").Ring.Polls) == 1 }},
 	{number: unix.SYS_IO_URING_ENTER, name: "io_uring_enter with madvise", before: withMapped + withUring, do: `submit(25, -1, 0, at, 4 * PAGE, 10); call(ring, 1, 1, 1)`, unproven: true, shows: mappingHas(func(m image.Mapping) bool { return m.Flags&image.FlagDontFork != 0 })},
+}
+
+func hasZombie(_ *scripted, d dumped) bool { return len(d.Ended) == 1 }
+
+func hasThreads(n int) func(*scripted, dumped) bool {
+	return func(_ *scripted, d dumped) bool { return len(d.Threads) == n }
 }
 
 // After each call that marks lists, the fast path gives the same image as a full dump.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"io"
+	"maps"
 	"slices"
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
@@ -20,18 +21,26 @@ import (
 // A Baseline is the settings of a process at an earlier stop.
 type Baseline struct {
 	Process  *image.Process // nil if its settings cannot be proven
+	Born     []int          // threads that Prove has added to it
 	miss     string         // the cause, in that case
 	warnings []migrate.Finding
 	evidence evidence
+	threads  map[string]int // indexes Process.Threads by [kstate.ThreadState].Settings
 }
 
 // evidence is equal at two moments only if the settings are.
 type evidence struct {
-	marks    uint64
-	settings string
+	marks             uint64
+	settings, threads string
 }
 
-func (o *Observation) evidence() evidence { return evidence{o.Marks[marks.Settings], o.Settings} }
+func (o *Observation) evidence() evidence {
+	return evidence{o.Marks[marks.Settings], o.Settings, o.ThreadSettings}
+}
+
+func (e evidence) sameProcess(other evidence) bool {
+	return e.marks == other.marks && e.settings == other.settings
+}
 
 // A Held is a process that cannot run during a dump.
 type Held struct {
@@ -79,10 +88,44 @@ func (w *Witness) Prove(pid int, o *Observation) (_ *Baseline, miss string) {
 		return p.baseline, ""
 	case o.evidence().marks != p.baseline.evidence.marks:
 		return nil, "called " + cmp.Or(w.marks.FirstCall(p.kernelPID), "an unknown system call")
-	case len(o.Threads) != len(p.baseline.Process.Threads):
-		return nil, "has lost or gained a thread"
+	case !o.evidence().sameProcess(p.baseline.evidence):
+		return nil, missChanged
+	default:
+		return p.baseline.withThreads(o)
 	}
-	return nil, "has a changed limit, signal action or other setting"
+}
+
+const missChanged = "has a changed limit, signal action or other setting"
+
+// withThreads adapts a baseline to threads that have come and gone. A new thread takes the settings of
+// an unchanged one of its class, as it would in a full dump: see [ProcessDump.Distinct].
+func (b *Baseline) withThreads(o *Observation) (_ *Baseline, miss string) {
+	if _, same := b.threads[string(o.Threads[b.Process.PID].Settings)]; !same {
+		return nil, missChanged
+	}
+	class := func(tid int) [2]string { return [2]string{o.Facts[tid].Class, string(o.Threads[tid].Scheduling)} }
+	models := make(map[[2]string]int)
+	for tid, t := range o.Threads {
+		if at, same := b.threads[string(t.Settings)]; same {
+			models[class(tid)] = at
+		}
+	}
+	now, p := *b, *b.Process
+	now.Process, p.Threads = &p, append(make([]image.Thread, 0, len(o.Threads)), p.Threads[0])
+	for _, tid := range slices.Sorted(maps.Keys(o.Threads)) {
+		at, known := b.threads[string(o.Threads[tid].Settings)]
+		if !known {
+			if at, known = models[class(tid)]; !known {
+				return nil, "has a new or changed thread with settings of its own"
+			}
+			now.Born = append(now.Born, tid)
+		}
+		if t := b.Process.Threads[at]; tid != p.PID {
+			t.TID = tid
+			p.Threads = append(p.Threads, t)
+		}
+	}
+	return &now, ""
 }
 
 const missUnobserved = "has a thread that has exited or did not stop"
@@ -111,9 +154,17 @@ func (w *Witness) WantsBaseline(pid int) bool {
 		return false
 	}
 	p, now := w.of(pid), o.evidence()
-	quiet := now == p.last
-	p.last = now
-	return p.baseline == nil || quiet && now != p.baseline.evidence
+	last := p.last
+	switch p.last = now; {
+	case p.baseline == nil:
+		return true
+	case !now.sameProcess(p.baseline.evidence):
+		return now.sameProcess(last)
+	case now != last || now == p.baseline.evidence:
+		return false
+	}
+	proven, _ := w.Prove(pid, o)
+	return proven == nil
 }
 
 // TakeBaseline stores the settings of a stopped process. read dumps them into the only process of a new image, and
@@ -142,8 +193,12 @@ func (d *TreeDump) TakeBaseline(target *parasite.Process, read func(*TreeDump, H
 	}
 	p.baseline.evidence, p.baseline.miss = before.evidence(), cmp.Or(miss, "changed while its settings were read")
 	_ = d.Witness.marks.ForgetFirstCall(p.kernelPID) // it serves only the report
-	if err == nil && miss == "" && len(apart.Blockers) == 0 && after.Settings == before.Settings {
+	if err == nil && miss == "" && len(apart.Blockers) == 0 && after.Settings == before.Settings && after.ThreadSettings == before.ThreadSettings {
 		p.baseline.Process, p.baseline.warnings = &apart.Image.Processes[0], apart.Warnings
+		p.baseline.threads = make(map[string]int, len(after.Threads))
+		for i := range p.baseline.Process.Threads {
+			p.baseline.threads[string(after.Threads[p.baseline.Process.Threads[i].TID].Settings)] = i
+		}
 	}
 	return err
 }

@@ -140,7 +140,7 @@ func (o *Observation) parked() bool {
 			return false
 		}
 	}
-	return true
+	return o.Complete
 }
 
 // Close detaches the tracepoint, which can take tens of milliseconds.

@@ -147,6 +147,7 @@ func beginImage(ctx context.Context, d *kind.TreeDump, held []kind.Held) error {
 	for i := range held {
 		if p := &d.Image.Processes[i]; held[i].Baseline != nil {
 			held[i].Baseline.CopyTo(p)
+			ns.NoteOwn(d, held[i].Baseline.Born...)
 		} else {
 			p.PID, unproven = pids[i], append(unproven, i)
 			noteThreads(d, p, held[i].Target)

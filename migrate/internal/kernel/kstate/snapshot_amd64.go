@@ -8,9 +8,9 @@ type Snapshot struct {
 	KernelPID uint32
 	// Settings holds every setting that can change without a system call of the process that is made for
 	// this purpose: through another process, a file in /proc, or the delivery of a signal. It is opaque,
-	// and equal in two snapshots if these settings and the set of threads are.
-	Settings string
-	Space    SpaceStamp
+	// and equal in two snapshots if these settings are. ThreadSettings joins the Settings of all threads.
+	Settings, ThreadSettings string
+	Space                    SpaceStamp
 
 	// Tables are the addresses of what clone(2) can share: the memory, descriptors, directories and signal handlers.
 	Tables [4]uint64
@@ -19,6 +19,8 @@ type Snapshot struct {
 	Umask          int
 	Root, Cwd, Exe PathID
 
+	// Complete says that no thread is missing. The pass can end early at a thread that exits.
+	Complete bool
 	// Pending says that a signal is queued for the process or one of its threads.
 	Pending bool
 	// HasChildren says that some thread has a child, which may be a zombie.
@@ -46,12 +48,14 @@ type RealTimer struct {
 	Interval time.Duration
 }
 
-// A ThreadState is the part of a thread that changes as it runs. Only Parked, Traced and Switches mean anything unless Parked is set.
+// A ThreadState is the part of a thread that changes as it runs. The fields from Registers on mean nothing unless Parked is set.
 type ThreadState struct {
 	// Parked says that the thread is frozen or in a ptrace stop, and has left its CPU, which saves its registers.
 	Parked, Traced bool
 	Switches       uint64 // as in Sleep
 
+	// Settings identifies the thread, and is otherwise like a Snapshot's.
+	Settings []byte
 	// Scheduling is opaque, and equal for threads of a snapshot that have the same policy, priorities and affinity.
 	Scheduling []byte
 
@@ -59,6 +63,9 @@ type ThreadState struct {
 	XSave      []byte     // in the kernel's format, which may be compacted
 	PKRU       uint32
 	SignalMask uint64 // that holds after the current system call
+
+	RobustList, Rseq         uint64
+	RseqBytes, RseqSignature uint32
 
 	// The deadlines that the restart block has if the thread was interrupted in nanosleep, futex or poll. The
 	// block is a union, so the caller must know the call. They are zero for another clock or no timeout.

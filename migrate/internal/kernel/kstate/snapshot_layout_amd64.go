@@ -41,6 +41,10 @@ const (
 	stateChildrenOfSelf
 	stateSyscallWork
 	stateRing
+	stateRobustList
+	stateRseq
+	stateRseqBytes
+	stateRseqSignature
 	stateSleepClock
 	stateSleepEnds
 	stateFutexEnds
@@ -74,6 +78,10 @@ func stateProbes(xsaveBytes probe) []probe {
 		stateChildrenOfSelf:  {path: "task_struct.children.next>list_head.next"},
 		stateSyscallWork:     {path: "task_struct.thread_info.syscall_work"},
 		stateRing:            {path: "task_struct.io_uring", optional: true},
+		stateRobustList:      {path: "task_struct.robust_list"},
+		stateRseq:            {path: "task_struct.rseq.usrptr|task_struct.rseq"},
+		stateRseqBytes:       {path: "task_struct.rseq.len|task_struct.rseq_len", optional: true}, // Linux 6.3
+		stateRseqSignature:   {path: "task_struct.rseq.sig|task_struct.rseq_sig"},
 		stateSleepClock:      {path: block + "nanosleep.clockid"},
 		stateSleepEnds:       {path: block + "nanosleep.expires"},
 		stateFutexEnds:       {path: block + "futex.time"},
@@ -87,7 +95,7 @@ func stateProbes(xsaveBytes probe) []probe {
 // settingResetOnFork is a bit field. The words from there on are ThreadState.Scheduling.
 const settingResetOnFork = 3
 
-// threadSettingProbes are a thread's part of Snapshot.Settings.
+// threadSettingProbes are ThreadState.Settings.
 func threadSettingProbes(types *btf.Spec) ([]probe, error) {
 	all := []probe{
 		{path: "task_struct.pid"},
@@ -134,6 +142,7 @@ const (
 	processCwdMount
 	processCwd
 	processPending
+	processThreads
 	processFlags
 	processStopping
 	processProfTimer
@@ -173,6 +182,7 @@ func processProbes(types *btf.Spec) ([]probe, error) {
 		processCwdMount:        {path: viaFS + "pwd.mnt"},
 		processCwd:             {path: viaFS + "pwd.dentry"},
 		processPending:         {path: viaSignal + "shared_pending.signal"},
+		processThreads:         {path: viaSignal + "nr_threads"},
 		processFlags:           {path: viaSignal + "flags"},
 		processStopping:        {path: viaSignal + "group_stop_count"},
 		processProfTimer:       {path: viaSignal + "it"}, // struct cpu_itimer is the expiry and the interval

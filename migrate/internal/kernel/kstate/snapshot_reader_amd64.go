@@ -1,6 +1,7 @@
 package kstate
 
 import (
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -79,9 +80,10 @@ func (c *Camera) Take() (*Snapshot, error) {
 	at, l := time.Now(), &c.reader.layout
 	s := &Snapshot{Threads: make(map[int]*ThreadState, len(data)/l.thread)}
 	var settings strings.Builder
-	settings.Grow(l.process + len(data)/l.thread*(l.registers-l.settings))
+	settings.Grow(len(data) / l.thread * (l.registers - l.settings))
 	var facts []record
 	var clock kernelClock
+	var threads uint64
 	for len(data) >= l.thread {
 		r := record(data[:l.thread])
 		data = data[l.thread:]
@@ -90,18 +92,20 @@ func (c *Camera) Take() (*Snapshot, error) {
 		t, resetOnFork := l.decodeThread(s, r, clock), r[l.settings+8*settingResetOnFork:l.registers]
 		binary.NativeEndian.PutUint64(resetOnFork, l.resetOnFork.Number(resetOnFork))
 		facts, s.Threads[int(r.word(threadNumber))], t.Scheduling = append(facts, r[:l.state]), t, resetOnFork
-		settings.Write(r[l.settings:l.registers])
+		t.Settings = r[l.settings:l.registers]
+		settings.Write(t.Settings)
 		if state.word(stateKernelTID) == state.word(stateKernelPID) && len(data) >= l.process {
 			s.KernelPID = uint32(state.word(stateKernelPID))
 			decodeProcess(s, data, clock)
-			settings.Write(data[8*processWords : l.process])
+			s.Settings, threads = string(data[8*processWords:l.process]), record(data).word(processThreads)
 			data = data[l.process:]
 		}
 	}
 	if s.KernelPID == 0 || s.Space[0] == 0 || len(data) > 0 {
 		return nil, fmt.Errorf("taking a snapshot of process %d: %w", c.pid, procfs.ErrGone)
 	}
-	s.Settings, s.Facts = settings.String(), c.reader.threads.decode(facts)
+	s.Complete = threads == uint64(len(s.Threads))
+	s.ThreadSettings, s.Facts = settings.String(), c.reader.threads.decode(facts)
 	return s, nil
 }
 
@@ -154,6 +158,11 @@ func (l *snapshotLayout) decodeThread(s *Snapshot, r record, clock kernelClock) 
 	}
 	if l.restoresMask.Number(state[8*stateRestoresMask:]) != 0 {
 		t.SignalMask = state.word(stateSavedMask)
+	}
+
+	if t.RobustList, t.Rseq = state.word(stateRobustList), state.word(stateRseq); t.Rseq != 0 {
+		const originalBytes = 32
+		t.RseqBytes, t.RseqSignature = uint32(cmp.Or(state.word(stateRseqBytes), originalBytes)), uint32(state.word(stateRseqSignature))
 	}
 
 	const cs, ss, fsBase, gsBase = 17, 20, 21, 22

@@ -1,6 +1,7 @@
 package kstate
 
 import (
+	"encoding/binary"
 	"fmt"
 	"os"
 	"slices"
@@ -36,10 +37,10 @@ type Thread struct {
 
 // classProbes and credentialProbes cover all state that kinds read once for a class.
 var classProbes = []probe{
+	{path: "task_struct.flags"}, // I/O flusher, machine check policy; first, for decode
 	{path: "task_struct.nsproxy"},
 	{path: "task_struct.files"},
 	{path: "task_struct.fs"},
-	{path: "task_struct.flags"},             // I/O flusher, machine check policy
 	{path: "task_struct.atomic_flags"},      // no_new_privs, speculation control
 	{path: "task_struct.thread_info.flags"}, // TSC and CPUID faulting, L1D flush
 	{path: "task_struct.personality"},
@@ -163,6 +164,9 @@ func (r *ThreadReader) decode(records []record) map[int]Thread {
 	normalizeCredentials(credentials)
 	all := make(map[int]Thread, len(records))
 	for i, r := range records {
+		const history = 0x40 | 0x100 // PF_FORKNOEXEC and PF_SUPERPRIV set a main thread apart from those that it creates
+		flags := r[len(r)-8*len(classProbes):]
+		binary.NativeEndian.PutUint64(flags, flags.word(0)&^history)
 		all[int(r.word(threadNumber))] = Thread{
 			Class: string(r[8*threadCredentials:]), Name: unix.ByteSliceToString(r[8*threadName : 8*threadAltStack]),
 			AltStack: r.word(threadAltStack), AltStackBytes: r.word(threadAltStackBytes), AltStackFlags: uint32(r.word(threadAltStackFlags)),

@@ -11,8 +11,8 @@ import (
 // kstate.Snapshot shows by value. Descriptors, the file system, sockets and IPC objects do not
 // count: every freeze reads them. Each entry needs a case in TestHarmlessCalls.
 //
-// The calls that are left out create tasks, timers, rings or IPC objects; set credentials, scheduling, namespaces or
-// per-thread registrations; reach memory around its page tables; use message queues; or are obsolete, recent or administrative.
+// The calls that are left out create timers, rings or IPC objects; set credentials, scheduling or namespaces;
+// reach memory around its page tables; use message queues; or are obsolete, recent or administrative.
 var harmless = []int{
 	// Data. A write to a file in /proc can change settings, all of which are in the snapshot.
 	unix.SYS_READ, unix.SYS_WRITE, unix.SYS_PREAD64, unix.SYS_PWRITE64, unix.SYS_READV, unix.SYS_WRITEV,
@@ -30,6 +30,9 @@ var harmless = []int{
 
 	// Settings that the snapshot has. Programs often only read them, or change them back.
 	unix.SYS_RT_SIGACTION, unix.SYS_PRLIMIT64, unix.SYS_CHDIR, unix.SYS_FCHDIR, unix.SYS_UMASK,
+
+	// Registrations of a thread, which the snapshot also has.
+	unix.SYS_RSEQ, unix.SYS_SET_ROBUST_LIST, unix.SYS_SIGALTSTACK,
 
 	// Queries.
 	unix.SYS_GETPID, unix.SYS_GETTID, unix.SYS_GETPPID, unix.SYS_GETUID, unix.SYS_GETEUID, unix.SYS_GETGID, unix.SYS_GETEGID,
@@ -70,22 +73,28 @@ var memoryCalls = map[int]Kinds{
 	unix.SYS_BRK:      1 << Mappings,
 	unix.SYS_MLOCK:    1 << Mappings,
 	unix.SYS_MUNLOCK:  1 << Mappings,
-	unix.SYS_MREMAP:   1<<Mappings | 1<<Aliases | 1<<Discards,
-	unix.SYS_MADVISE:  1<<Mappings | 1<<Aliases | 1<<Discards,
+	unix.SYS_MREMAP:   anyMemory,
+	unix.SYS_MADVISE:  anyMemory,
+	unix.SYS_FORK:     anyMemory,
 
 	// A ring's operations are those of harmless calls, and madvise. The freeze checks that none is still in flight.
-	unix.SYS_IO_URING_ENTER: 1<<Mappings | 1<<Aliases | 1<<Discards,
+	unix.SYS_IO_URING_ENTER: anyMemory,
 }
 
 // A variant is a call whose effect depends on one argument. It takes precedence over the lists above.
 type variant struct {
 	call        int
-	register    string // of struct pt_regs
+	register    string // of struct pt_regs; after "*", the word that it points to
 	mask, value uint32
 	kinds       Kinds
 }
 
 var variants = []variant{
+	// The snapshot lists the threads. A child that shares a table could change it, and its calls are not counted.
+	{unix.SYS_CLONE, "di", cloneThread, cloneThread, 0},
+	{unix.SYS_CLONE, "di", cloneThread, 0, anyMemory},
+	{unix.SYS_CLONE3, "ax", ^uint32(0), 0, 0}, // the return in a new thread; that in its creator decides
+	{unix.SYS_CLONE3, "*di", cloneThread, cloneThread, 0},
 	{unix.SYS_MMAP, "r10", unix.MAP_SHARED, unix.MAP_SHARED, 1<<Mappings | 1<<Aliases},
 	{unix.SYS_MADVISE, "dx", ^uint32(0), unix.MADV_DONTNEED, 1 << Discards},
 	{unix.SYS_MADVISE, "dx", ^uint32(0), unix.MADV_FREE, 1 << Discards},
@@ -103,6 +112,9 @@ var variants = []variant{
 }
 
 const (
+	anyMemory   = 1<<Mappings | 1<<Aliases | 1<<Discards
+	cloneThread = unix.CLONE_THREAD | unix.CLONE_VM | unix.CLONE_SIGHAND | unix.CLONE_FILES | unix.CLONE_FS | unix.CLONE_SYSVSEM
+
 	fionbio, fionclex, fioclex = 0x5421, 0x5450, 0x5451 // include/uapi/asm-generic/ioctls.h
 
 	// callLimit is above all numbers on the lists, and below those of the x32 ABI.

@@ -180,6 +180,7 @@ func TestEveryNumber(t *testing.T) {
 		unix.SYS_MMAP: onlyMappings, unix.SYS_MUNMAP: onlyMappings, unix.SYS_MPROTECT: onlyMappings, unix.SYS_BRK: onlyMappings,
 		unix.SYS_MREMAP: allMemory, unix.SYS_MADVISE: allMemory, unix.SYS_IOCTL: allKinds, unix.SYS_PRCTL: allKinds,
 		unix.SYS_MLOCK: onlyMappings, unix.SYS_MUNLOCK: onlyMappings, unix.SYS_IO_URING_ENTER: allMemory,
+		unix.SYS_FORK: allMemory, unix.SYS_CLONE: allMemory, unix.SYS_CLONE3: allKinds,
 	}
 	const uretprobe, uprobe = 335, 336 // seccomp does not apply to them
 	for number := range 2 * callLimit {
@@ -212,6 +213,7 @@ func TestArguments(t *testing.T) {
 	}
 	at := c.call(t, mmap(unix.MAP_PRIVATE)...)
 	madvise := func(advice int) []int { return []int{unix.SYS_MADVISE, at, page, advice} }
+	clone := func(flags int) []int { return []int{unix.SYS_CLONE, flags, 0, 0, 0, 0, refuse} }
 	ioctl := func(request int) []int { return []int{unix.SYS_IOCTL, 1, request, at} }
 	for _, tc := range []struct {
 		name string
@@ -236,6 +238,12 @@ func TestArguments(t *testing.T) {
 		{"TIOCNOTTY", ioctl(unix.TIOCNOTTY), allKinds},
 		{"unknown ioctl that ends like TCGETS", ioctl(1<<16 | unix.TCGETS), allKinds},
 		{"argument of another call's variant", []int{unix.SYS_PRCTL, 0x7fff, unix.TCGETS, unix.MADV_DONTNEED, unix.MAP_SHARED}, allKinds},
+		{"thread", clone(cloneThread | unix.CLONE_SETTLS), nothing},
+		{"thread with its own descriptors", clone(cloneThread &^ unix.CLONE_FILES), allKinds},
+		{"fork", clone(int(unix.SIGCHLD)), allMemory},
+		{"vfork", clone(unix.CLONE_VM | unix.CLONE_VFORK), allKinds},
+		{"clone3 without flags", []int{unix.SYS_CLONE3, at + page/2, 0, 0, 0, 0, refuse}, allKinds},
+		{"clone3 with flags for an address", []int{unix.SYS_CLONE3, cloneThread, 0, 0, 0, 0, refuse}, allKinds},
 		{"unlisted call", []int{unix.SYS_SETFSGID, 0o22}, allKinds},
 		{"harmless number above the limit", []int{callLimit + unix.SYS_GETPID}, allKinds},
 		{"harmless number with high bits", []int{high | unix.SYS_GETPID}, allKinds},

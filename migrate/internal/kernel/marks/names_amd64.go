@@ -8,9 +8,8 @@ import (
 
 // names has the calls that mark the settings and that servers commonly make.
 var names = map[uint64]string{
-	unix.SYS_CLONE: "clone", unix.SYS_CLONE3: "clone3", unix.SYS_FORK: "fork", unix.SYS_VFORK: "vfork", unix.SYS_EXECVE: "execve",
+	unix.SYS_CLONE: "clone", unix.SYS_CLONE3: "clone3", unix.SYS_VFORK: "vfork", unix.SYS_EXECVE: "execve",
 	unix.SYS_UNSHARE: "unshare", unix.SYS_SETNS: "setns", unix.SYS_CHROOT: "chroot", unix.SYS_SETSID: "setsid", unix.SYS_SETPGID: "setpgid",
-	unix.SYS_RSEQ: "rseq", unix.SYS_SET_ROBUST_LIST: "set_robust_list", unix.SYS_SIGALTSTACK: "sigaltstack",
 	unix.SYS_IOCTL: "ioctl", unix.SYS_PRCTL: "prctl", unix.SYS_ARCH_PRCTL: "arch_prctl", unix.SYS_SECCOMP: "seccomp", unix.SYS_KEYCTL: "keyctl",
 	unix.SYS_SETUID: "setuid", unix.SYS_SETREUID: "setreuid", unix.SYS_SETRESUID: "setresuid", unix.SYS_SETFSUID: "setfsuid",
 	unix.SYS_SETGID: "setgid", unix.SYS_SETREGID: "setregid", unix.SYS_SETRESGID: "setresgid", unix.SYS_SETFSGID: "setfsgid",

@@ -3,6 +3,7 @@ package marks
 import (
 	"bytes"
 	"fmt"
+	"strings"
 
 	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/asm"
@@ -38,7 +39,7 @@ func NewLayout() (*Layout, error) {
 	}
 	l := &Layout{status: find("task_struct", "thread_info.status"), registers: map[string]int32{"orig_ax": find("pt_regs", "orig_ax")}}
 	for _, v := range variants {
-		l.registers[v.register] = find("pt_regs", v.register)
+		l.registers[v.register] = find("pt_regs", strings.TrimPrefix(v.register, "*"))
 	}
 	if err != nil {
 		return nil, fmt.Errorf("preparing system call marks: %w", err)
@@ -82,14 +83,14 @@ func (l *Layout) load(watched *ebpf.Map) (*ebpf.Program, error) {
 
 	const registers, counts, number, kinds = asm.R6, asm.R7, asm.R8, asm.R9
 	// read loads into R0 what lies at an offset from an address.
-	read := func(base asm.Register, offset int32, size asm.Size) asm.Instructions {
+	read := func(helper asm.BuiltinFunc, base asm.Register, offset int32, size asm.Size) asm.Instructions {
 		return asm.Instructions{
 			asm.Mov.Reg(asm.R3, base),
 			asm.Add.Imm(asm.R3, offset),
 			asm.Mov.Reg(asm.R1, asm.RFP),
 			asm.Add.Imm(asm.R1, -8),
 			asm.Mov.Imm(asm.R2, int32(size.Sizeof())),
-			asm.FnProbeReadKernel.Call(),
+			helper.Call(),
 			asm.JNE.Imm(asm.R0, 0, "kind 0"),
 			asm.LoadMem(asm.R0, asm.RFP, -8, size),
 		}
@@ -109,14 +110,17 @@ func (l *Layout) load(watched *ebpf.Map) (*ebpf.Program, error) {
 		asm.Mov.Imm(number, callLimit),
 		asm.FnGetCurrentTask.Call(),
 	}
-	all = append(all, read(asm.R0, l.status, asm.Word)...)
+	all = append(all, read(asm.FnProbeReadKernel, asm.R0, l.status, asm.Word)...)
 	all = append(all, asm.JSet.Imm(asm.R0, statusCompat, "kind 0"))
-	all = append(all, read(registers, l.registers["orig_ax"], asm.DWord)...)
+	all = append(all, read(asm.FnProbeReadKernel, registers, l.registers["orig_ax"], asm.DWord)...)
 	all = append(all, asm.JEq.Imm(asm.R0, -1, "out"), asm.JGE.Imm(asm.R0, callLimit, "kind 0"), asm.Mov.Reg(number, asm.R0))
 	label := func(what string, i int) string { return fmt.Sprint(what, " ", i) }
 	for i, v := range variants {
 		all = append(all, asm.JNE.Imm(number, int32(v.call), label("variant", i+1)).WithSymbol(label("variant", i)))
-		all = append(all, read(registers, l.registers[v.register], asm.Word)...)
+		all = append(all, read(asm.FnProbeReadKernel, registers, l.registers[v.register], asm.DWord)...)
+		if strings.HasPrefix(v.register, "*") {
+			all = append(all, read(asm.FnProbeReadUser, asm.R0, 0, asm.Word)...)
+		}
 		all = append(all,
 			asm.And.Imm32(asm.R0, int32(v.mask)),
 			asm.JNE.Imm32(asm.R0, int32(v.value), label("variant", i+1)),

@@ -42,14 +42,21 @@ func agreesWithPtrace(d *kind.TreeDump, p *image.Process, h kind.Held) bool {
 	var xstate []byte
 	return !slices.ContainsFunc(p.Threads, func(t image.Thread) bool {
 		state := h.Seen.Threads[t.TID]
-		if state == nil || t.XState == nil {
-			return state == nil
+		if state == nil || state.RobustList != t.RobustList || rseqIn(state) != t.Rseq {
+			return true
+		}
+		if t.XState == nil {
+			return false
 		}
 		var err error
 		xstate, err = cpu.Standardize(xstate, state.XSave, state.PKRU, d.Host.CPU)
 		return err != nil || !cpu.SameRegisters(xstate, t.XState) || state.SignalMask != t.SignalMask ||
 			registersIn(state) != h.Target.Thread(t.TID).Registers()
 	})
+}
+
+func rseqIn(state *kstate.ThreadState) image.Rseq {
+	return image.Rseq{Address: state.Rseq, Bytes: state.RseqBytes, Signature: state.RseqSignature}
 }
 
 // MayHaveSignals reports whether ptrace must read the signal queues of a proven process.
@@ -98,6 +105,7 @@ func refreshThread(d *kind.ProcessDump, t *image.Thread, state *kstate.ThreadSta
 	if state == nil || !known {
 		return fmt.Errorf("%w: it is not in the snapshot", kind.ErrTryAgain)
 	}
+	t.RobustList, t.Rseq = state.RobustList, rseqIn(state)
 	c := parasite.NewContext(registersIn(state), d.Memory)
 	if !state.Traced { // or the ptrace stop has done this
 		if err := settleContext(d, t, state, &c); err != nil {

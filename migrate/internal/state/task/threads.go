@@ -102,7 +102,9 @@ func dumpThread(d *kind.ProcessDump, t *image.Thread) error {
 	if err != nil {
 		return err
 	}
-	t.Rseq = image.Rseq{Address: rseq.Address, Bytes: rseq.Size, Signature: rseq.Signature}
+	if rseq.Address != 0 { // Linux 6.1 reports a size in any case
+		t.Rseq = image.Rseq{Address: rseq.Address, Bytes: rseq.Size, Signature: rseq.Signature}
+	}
 	// A baseline needs the rest only to check its snapshot, for which a few threads suffice.
 	const samples = 8
 	if !d.ForBaseline || d.Verify || slices.ContainsFunc(d.Process.Threads[:min(samples, len(d.Process.Threads))], func(s image.Thread) bool { return s.TID == t.TID }) {
