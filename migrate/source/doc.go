@@ -41,8 +41,8 @@
 //	dump             thawed     ptrace-stopped   it runs on; Resume takes out what was left in it
 //	last round       frozen     ptrace-stopped   frozen, Recover and Resume
 //
-// A tree whose settings are all proven needs no injected calls, unless it holds file
-// locks. Its group stays frozen throughout, and ptrace stops most threads only at the decision.
+// A process whose settings are proven needs no injected calls, unless it holds record locks or
+// leases. It stays frozen throughout, and ptrace stops most of its threads only at the decision.
 //
 // # Threads
 //

@@ -4,10 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/kind"
 	"github.com/pagurus-project/pagurus/migrate/internal/lifecycle"
+	"github.com/pagurus-project/pagurus/migrate/internal/process/tracee"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/file"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/mm"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/task"
@@ -29,18 +32,9 @@ func (f *freeze) takeImage(ctx context.Context) error {
 
 // readImage dumps a tree after stopForDump.
 func (t *processTree) readImage(ctx context.Context) (*image.Image, error) {
-	held := t.proven
-	if held == nil {
-		targets := t.processes.Targets()
-		if err := task.CheckCode(t.dump, targets); err != nil {
-			return nil, err
-		}
-		if !t.dump.Inspect {
-			if err := task.IdentifyRestarts(ctx, t.dump, targets); err != nil {
-				return nil, err
-			}
-		}
-		held = t.observe()
+	held, err := t.settle(ctx)
+	if err != nil {
+		return nil, err
 	}
 	var injected []int
 	for i, p := range t.processes {
@@ -69,6 +63,38 @@ func (t *processTree) readImage(ctx context.Context) (*image.Image, error) {
 	}
 	t.withoutScratch(taken, injected)
 	return taken, nil
+}
+
+// settle readies the threads that ptrace has to read, and returns the processes as they then are.
+func (t *processTree) settle(ctx context.Context) ([]kind.Held, error) {
+	if t.observed == nil {
+		err := t.identifyCalls(ctx, t.processes)
+		return t.observe(), err
+	}
+	var unproven tracee.Tree
+	for i, h := range t.observed {
+		if isUnproven(h) {
+			unproven = append(unproven, t.processes[i])
+		}
+	}
+	err := t.thawSome(ctx, unproven)
+	if err == nil {
+		err = t.leaveVDSO(ctx, unproven)
+	}
+	if err == nil {
+		err = t.identifyCalls(ctx, unproven)
+	}
+	for _, p := range unproven {
+		t.observed[slices.Index(t.processes, p)].Seen = t.dump.Witness.ObserveParked(p.PID)
+	}
+	return t.observed, err
+}
+
+func (t *processTree) identifyCalls(ctx context.Context, stopped tracee.Tree) error {
+	if err := task.CheckCode(t.dump, stopped.Targets()); err != nil || t.dump.Inspect {
+		return err
+	}
+	return task.IdentifyRestarts(ctx, t.dump, stopped.Targets())
 }
 
 // dumpConnections completes the image with connections and socket queues. The tree is frozen.

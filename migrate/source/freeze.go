@@ -121,7 +121,7 @@ func (f *freeze) stop(ctx context.Context) error {
 	return f.checkTree()
 }
 
-// dumpState takes the image. Unless the tree is proven, only ptrace holds the threads at first, so they can run injected calls.
+// dumpState takes the image. At first only ptrace holds an unproven process, so that it can run injected calls.
 func (f *freeze) dumpState(ctx context.Context) error {
 	f.stopped = time.Now()
 	scanned := f.scanAhead(ctx)
@@ -221,7 +221,7 @@ func (f *freeze) prepareDump(ctx context.Context) error {
 	if err := task.NoteIDs(ctx, f.dump, f.pids()); err != nil {
 		return err
 	}
-	if f.tree.hasBaselines() {
+	if f.tree.hasBaseline() {
 		task.ReserveRegisters(f.dump)
 		for _, p := range f.processes {
 			p.PrepareStop()
@@ -233,6 +233,8 @@ func (f *freeze) prepareDump(ctx context.Context) error {
 	if err := f.tree.awaitEnded(ctx); err != nil {
 		return err
 	}
+	f.tree.prepareThaw()
+	defer f.tree.prepareThaw() // which no longer waits, so that the notes are fresh
 	return task.NoteWaits(f.dump, f.pids())
 }
 
@@ -337,6 +339,9 @@ func (m *Migration) unfreeze(ctx context.Context) error {
 		if err := m.tree.seizeAll(ctx); err != nil {
 			return err
 		}
+	}
+	if err := m.tree.rejoin(); err != nil {
+		return err
 	}
 	if err := m.tree.thaw(); err != nil {
 		return err

@@ -7,12 +7,13 @@ import (
 	"time"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
+	"github.com/pagurus-project/pagurus/migrate/internal/process/tracee"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/file"
 	"github.com/pagurus-project/pagurus/parasite"
 )
 
 // releaseLocks releases the tree's file locks so that the destination can take them. Only record locks and
-// leases need injected calls, so a proven tree without them stays frozen.
+// leases need injected calls, so a proven process without them stays frozen.
 func (t *processTree) releaseLocks(ctx context.Context) error {
 	if !file.HasLocks(t.image) || t.plan.Checkpoint {
 		return nil
@@ -21,13 +22,14 @@ func (t *processTree) releaseLocks(ctx context.Context) error {
 	if !file.HasLocks(locks) {
 		return nil
 	}
-	leased := slices.ContainsFunc(locks.Files, func(f image.File) bool {
-		return slices.ContainsFunc(f.Locks, func(l image.Lock) bool { return l.Kind == image.LockLease })
-	})
+	leased := func(d image.Descriptor) bool {
+		return slices.ContainsFunc(locks.Files[d.File].Locks, func(l image.Lock) bool { return l.Kind == image.LockLease })
+	}
 	var injected []int
+	var holders tracee.Tree
 	for i := range locks.Processes {
-		if leased || len(locks.Processes[i].Locks) > 0 {
-			injected = append(injected, i)
+		if p := &locks.Processes[i]; len(p.Locks) > 0 || slices.ContainsFunc(p.Descriptors, leased) {
+			injected, holders = append(injected, i), append(holders, t.processes[i])
 		}
 	}
 	if len(injected) == 0 {
@@ -37,7 +39,7 @@ func (t *processTree) releaseLocks(ctx context.Context) error {
 		}
 		return file.ReleaseDescriptionLocks(t.image)
 	}
-	if err := t.hold(ctx); err != nil {
+	if err := t.thawSome(ctx, holders); err != nil {
 		return err
 	}
 	t.plan.Locks = locks

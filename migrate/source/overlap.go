@@ -14,7 +14,7 @@ import (
 // The scan is discarded if ptrace takes hold of the tree meanwhile, because a stop or an injected call can write to memory.
 func (f *freeze) scanAhead(ctx context.Context) (wait func()) {
 	f.memory.DiscardAhead()
-	if f.tree.proven == nil || f.dump.Verify || f.server != nil {
+	if !f.tree.allProven() || f.dump.Verify || f.server != nil {
 		return func() {}
 	}
 	var scanning sync.WaitGroup
@@ -34,7 +34,7 @@ func (f *freeze) scanAhead(ctx context.Context) (wait func()) {
 // flushAhead starts to flush the tree's files on shared storage. The result waits for that, or flushes an unproven tree.
 func (f *freeze) flushAhead(ctx context.Context) (finish func(context.Context) error) {
 	pids := f.pids()
-	if f.tree.proven == nil {
+	if !f.tree.allProven() {
 		return func(ctx context.Context) error { return file.FlushShared(ctx, pids) }
 	}
 	done := make(chan error, 1)

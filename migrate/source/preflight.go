@@ -89,6 +89,7 @@ func (m *Migration) takeInventory(ctx context.Context) (inventory *image.Image, 
 func (m *Migration) inspectStopped(ctx context.Context) (*image.Image, error) {
 	var inventory *image.Image
 	late := false
+	m.tree.prepareThaw()
 	err := m.tree.standingBy(ctx, m.tree.stopForDump, func() (err error) {
 		ctx, cancel := m.withinLimit(ctx, m.tree.stopped)
 		defer cancel()

@@ -21,8 +21,7 @@ import (
 //  2. takeBaseline   reads its settings by injected calls, in a stop before the freeze;
 //  3. stopForDump    freezes the tree, and proves with one BPF pass that no setting has changed.
 //
-// If that fails for any process, ptrace stops them all, because the cgroup has to be thawed for injected
-// calls. Even then, only the unproven processes are dumped in full.
+// A process for which that fails is stopped by ptrace, and dumped in full: see partial_thaw.go.
 
 // startWitness turns the fast path on, if this host has it. Without it, everything is dumped.
 func (t *processTree) startWitness() {
@@ -54,15 +53,22 @@ func (t *processTree) takeBaseline(ctx context.Context, p *tracee.Process) error
 	return nil
 }
 
-// hasBaselines reports whether the whole tree may turn out to be proven.
-func (t *processTree) hasBaselines() bool {
-	return !slices.ContainsFunc(t.processes, func(p *tracee.Process) bool { return !t.dump.Witness.HasBaseline(p.PID) })
+// hasBaseline reports whether any process may turn out to be proven.
+func (t *processTree) hasBaseline() bool {
+	return slices.ContainsFunc(t.pids(), t.dump.Witness.HasBaseline)
 }
 
-// stopForDump is stop, except that it leaves a tree frozen and without ptrace if all of it is proven. Call awaitEnded first.
+// allProven reports whether the dump needs no injected calls.
+func (t *processTree) allProven() bool {
+	return t.observed != nil && !slices.ContainsFunc(t.observed, isUnproven)
+}
+
+func isUnproven(h kind.Held) bool { return h.Baseline == nil }
+
+// stopForDump is stop, except that it leaves the tree frozen, and proven processes without ptrace. Call awaitEnded first.
 func (t *processTree) stopForDump(ctx context.Context) error {
-	t.proven = nil
-	if !t.hasBaselines() {
+	t.observed = nil
+	if !t.hasBaseline() {
 		return t.stop(ctx)
 	}
 	if err := context.Cause(ctx); err != nil {
@@ -78,15 +84,27 @@ func (t *processTree) stopForDump(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	held := t.observe()
-	if len(members) != len(held) || slices.ContainsFunc(held, func(h kind.Held) bool { return !slices.Contains(members, h.PID) || !t.isEnough(h) }) {
+	var held []kind.Held
+	if len(members) == len(t.processes) && !slices.ContainsFunc(members, func(pid int) bool { return !t.dump.Witness.HasBaseline(pid) }) {
+		held = t.observe()
+	}
+	if held == nil || slices.ContainsFunc(held, isUnproven) { // the tree may have changed
+		if !t.thawsApart {
+			return t.stop(ctx)
+		}
+		if err := t.freezeTree(brief); err != nil {
+			return err
+		}
+		t.frozenAt, held = time.Now(), t.observe()
+	}
+	if slices.ContainsFunc(held, t.needsTracer) {
 		return t.stop(ctx)
 	}
-	t.proven, t.lives = held, t.countLives()
+	t.observed, t.lives = held, t.countLives()
 	if t.dump.Verify {
 		return t.hold(ctx)
 	}
-	return t.seizeFrozen(ctx, func(i int) bool { return task.MayHaveSignals(held[i].Seen) })
+	return t.seizeFrozen(ctx, func(i int) bool { return isUnproven(held[i]) || task.MayHaveSignals(held[i].Seen) })
 }
 
 // observe takes the snapshots of a tree that cannot run.
@@ -103,24 +121,27 @@ func (t *processTree) observe() []kind.Held {
 	return held
 }
 
-// isEnough reports whether a frozen process can be dumped without running any of its threads.
-func (t *processTree) isEnough(h kind.Held) bool {
+// needsTracer reports a proven process of which a thread has to run before the dump. It then has to be proven again, in its own cgroup.
+func (t *processTree) needsTracer(h kind.Held) bool {
+	if isUnproven(h) {
+		return false
+	}
 	var vdso image.AddressRange
 	if t.otherKernel {
 		layout := t.processes.Find(h.PID).Layout
 		at := slices.IndexFunc(layout, isVDSO)
 		if at < 0 {
-			return false
+			return true
 		}
 		vdso = layout[at].AddressRange
 	}
-	return h.Baseline != nil && !task.NeedsTracer(t.dump, h, vdso)
+	return task.NeedsTracer(t.dump, h, vdso)
 }
 
-// seizeFrozen stops those processes of a proven tree that ptrace does not hold yet and that which selects. They stay frozen.
+// seizeFrozen stops those processes of an observed tree that ptrace does not hold yet and that which selects. They stay frozen.
 func (t *processTree) seizeFrozen(ctx context.Context, which func(i int) bool) error {
 	var some tracee.Tree
-	for i := range t.proven {
+	for i := range t.observed {
 		if p := t.processes[i]; p.Stopped == nil && which(i) {
 			some = append(some, p)
 		}
@@ -139,7 +160,7 @@ func (t *processTree) seizeFrozen(ctx context.Context, which func(i int) bool) e
 // stopLeaders makes a signal to a proven process wait for the decision, so that it can be forwarded. Until then
 // a fatal one kills the process, and the migration fails.
 func (t *processTree) stopLeaders(ctx context.Context) error {
-	for i := range t.proven {
+	for i := range t.observed {
 		if err := t.processes[i].StopLeader(context.WithoutCancel(ctx)); err != nil {
 			return err
 		}
@@ -147,17 +168,17 @@ func (t *processTree) stopLeaders(ctx context.Context) error {
 	return nil
 }
 
-// seizeAll is seizeFrozen for all processes. It does nothing unless the tree is proven.
+// seizeAll is seizeFrozen for all processes. It does nothing unless the tree is observed.
 func (t *processTree) seizeAll(ctx context.Context) error {
-	if t.proven == nil {
+	if t.observed == nil {
 		return nil
 	}
 	return t.seizeFrozen(ctx, func(int) bool { return true })
 }
 
-// hold puts a proven tree into the state that stop leaves, in which calls can be injected.
+// hold puts an observed tree into the state that stop leaves, in which calls can be injected.
 func (t *processTree) hold(ctx context.Context) error {
-	if t.proven == nil {
+	if t.observed == nil {
 		return nil
 	}
 	if err := t.seizeAll(ctx); err != nil {

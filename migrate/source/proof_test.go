@@ -224,6 +224,7 @@ func (s *scripted) dump() (taken *image.Image, err error) {
 	s.awaitIdle()
 	tree := &s.m.tree
 	s.m.dump.NoteLinks(s.m.pids())
+	tree.prepareThaw()
 	err = tree.standingBy(s.t.Context(), tree.stopForDump, func() (err error) {
 		taken, err = tree.readImage(s.t.Context())
 		return err

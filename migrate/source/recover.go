@@ -43,7 +43,7 @@ func (h *Host) Recover(_ context.Context, plan Plan, save func(Plan) error) (*Mi
 	m.offerMemory()
 	if plan.FrozenAt != 0 {
 		// An agent that dies while it takes the image leaves a tree that runs on.
-		frozen, err := m.tree.group.Frozen()
+		frozen, err := m.tree.group.AllFrozen()
 		if err != nil {
 			return nil, errors.Join(err, m.processes.Close())
 		}
@@ -78,13 +78,18 @@ func (m *Migration) catch(ctx context.Context) error {
 	}
 	if frozen { // what follows may let it run for moments
 		m.network.ResumeConnections()
-	} else {
+	}
+	whole, err := m.tree.group.AllFrozen()
+	if err != nil {
+		return err
+	}
+	if !whole {
 		m.mayHaveRun()
 	}
 	// A program may block all signals for reasons of its own. One that was frozen without its locks is not to run for so weak a sign:
 	// as a rule it was frozen between calls.
 	tries := perhapsTries
-	if frozen && m.plan.Locks != nil {
+	if whole && m.plan.Locks != nil {
 		tries = 0
 	}
 	if err = m.tree.mend(ctx, tries); err == nil {

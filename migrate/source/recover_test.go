@@ -559,7 +559,7 @@ func dropTracers(t *testing.T, m *Migration) {
 	t.Helper()
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.tree.proven = nil // or seizeLater would attach again
+	m.tree.observed = nil // or seizeLater would attach again
 	for _, p := range m.processes {
 		if err := p.Release(); err != nil {
 			t.Fatal(err)

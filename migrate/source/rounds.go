@@ -159,6 +159,7 @@ func (m *Migration) sendEarly(ctx context.Context, heard *replies, n uint32) (so
 	}
 	var early *image.Early
 	if err = m.tree.awaitEnded(ctx); err == nil {
+		m.tree.prepareThaw()
 		err = m.tree.standingBy(ctx, m.tree.stopForDump, func() (err error) {
 			early, err = lifecycle.DumpPrestage(m.dump, m.pids())
 			return err

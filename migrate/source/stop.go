@@ -54,9 +54,7 @@ func (t *processTree) stop(ctx context.Context) error {
 	if err := t.group.Thaw(); err != nil {
 		return err
 	}
-	ctx, cancelLeaving := context.WithTimeout(context.WithoutCancel(ctx), standTimeout)
-	defer cancelLeaving()
-	return t.leaveVDSO(ctx)
+	return t.leaveVDSO(ctx, t.processes)
 }
 
 // seize stops all threads of frozen processes by ptrace. If somebody has killed a
@@ -225,8 +223,8 @@ func (t *processTree) track(ctx context.Context) error {
 // thaw thaws the group, if it still exists. Threads that are frozen, but not stopped by ptrace, would see their system
 // calls interrupted: they are stopped for the moment.
 func (t *processTree) thaw() error {
-	proven := t.proven
-	if t.proven = nil; !t.grouped {
+	proven := t.observed
+	if t.observed = nil; !t.grouped {
 		return nil
 	}
 	if frozen, err := t.group.Frozen(); err != nil || !frozen {
@@ -254,7 +252,7 @@ func (t *processTree) thaw() error {
 // mendWaits stops the threads of a frozen process whose system calls need that. A snapshot, if there is one, says which.
 func (t *processTree) mendWaits(tracer *parasite.Tracer, pid int, proven []kind.Held) error {
 	var disturbed []int
-	at := slices.IndexFunc(proven, func(h kind.Held) bool { return h.PID == pid })
+	at := slices.IndexFunc(proven, func(h kind.Held) bool { return h.PID == pid && !isUnproven(h) })
 	if at >= 0 {
 		if disturbed = task.Disturbed(proven[at]); len(disturbed) == 0 {
 			return nil

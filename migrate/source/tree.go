@@ -22,6 +22,7 @@ import (
 	"github.com/pagurus-project/pagurus/migrate/internal/memory/precopy"
 	"github.com/pagurus-project/pagurus/migrate/internal/process/tracee"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/mm"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/ns"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/task"
 )
 
@@ -52,10 +53,12 @@ type processTree struct {
 
 	stopped time.Time // when the latest brief stop began
 
-	// After stopForDump, if all processes are proven.
-	proven   []kind.Held
+	// After stopForDump, unless ptrace holds all processes.
+	observed []kind.Held
 	seizures int // counts the calls of seizeFrozen
 	frozenAt time.Time
+
+	thawsApart bool // see prepareThaw
 
 	misses      []migrate.FastPathMiss // of the last dump
 	provenCount int                    // of the processes in the last image
@@ -194,7 +197,7 @@ func (h *Host) tryApart(c *Config, pid int, f func(freezer.Group) error) (other 
 		return "", err
 	}
 	for name := range strings.SplitSeq(group.Dir(), "/") {
-		migration := strings.TrimPrefix(name, groupPrefix) // without it where it arrives
+		migration := strings.TrimPrefix(strings.TrimSuffix(name, ns.ThawedSuffix), groupPrefix) // without it where it arrives
 		if migration != c.Migration && c.Live != nil && c.Live(migration) {
 			return migration, nil
 		}
@@ -446,10 +449,15 @@ func (t *processTree) endedInPart() (ended []error) {
 
 // leaveGroup moves all that is in the control group to where it has come from, with what it starts meanwhile.
 func (t *processTree) leaveGroup(ctx context.Context) error {
-	return t.group.Each(func(g freezer.Group) error { return dissolve(ctx, g) })
+	return t.group.Each(func(g freezer.Group) error {
+		if err := moveAll(g, g.Parent()); err != nil {
+			return err
+		}
+		return g.Remove(ctx)
+	})
 }
 
-func dissolve(ctx context.Context, group freezer.Group) error {
+func moveAll(group, to freezer.Group) error {
 	moved := make(map[int]bool)
 	for {
 		members, err := group.Processes()
@@ -459,10 +467,10 @@ func dissolve(ctx context.Context, group freezer.Group) error {
 		// A first thread that has exited does not move with the others, and is listed as long as they live.
 		members = slices.DeleteFunc(members, func(pid int) bool { return moved[pid] })
 		if len(members) == 0 {
-			return group.Remove(ctx)
+			return nil
 		}
 		for _, pid := range members {
-			if err := group.Parent().Add(pid); err != nil && !errors.Is(err, unix.ESRCH) {
+			if err := to.Add(pid); err != nil && !errors.Is(err, unix.ESRCH) {
 				return err
 			}
 			moved[pid] = true

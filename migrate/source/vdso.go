@@ -7,6 +7,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/migrate/image"
 	"github.com/pagurus-project/pagurus/migrate/internal/kind"
+	"github.com/pagurus-project/pagurus/migrate/internal/process/tracee"
 	"github.com/pagurus-project/pagurus/migrate/internal/state/task"
 	"github.com/pagurus-project/pagurus/parasite"
 )
@@ -17,11 +18,13 @@ import (
 func isVDSO(m image.Mapping) bool { return m.Backing == image.BackingKernel && m.Name == "[vdso]" }
 
 // leaveVDSO has threads that were stopped there go on until they are outside.
-func (t *processTree) leaveVDSO(ctx context.Context) error {
+func (t *processTree) leaveVDSO(ctx context.Context, stopped tracee.Tree) error {
 	if !t.otherKernel {
 		return nil
 	}
-	for _, p := range t.processes {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), standTimeout)
+	defer cancel()
+	for _, p := range stopped {
 		known := p.Layout
 		if known == nil {
 			var err error

@@ -22,7 +22,7 @@ type Plan struct {
 	Checkpoint bool `json:"checkpoint,omitempty"`
 	// Group is the directory of the control group made for the migration. All of the tree comes from the one above it.
 	Group string `json:"group,omitempty"`
-	// MoreGroups are the same for further roots that are in other cgroups.
+	// MoreGroups are the same for further roots that are in other cgroups, and for processes that were thawed apart.
 	MoreGroups []string `json:"more_groups,omitempty"`
 	// Injecting says that a userfaultfd may have been left open in the processes.
 	Injecting bool `json:"injecting,omitempty"`

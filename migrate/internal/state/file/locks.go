@@ -284,6 +284,9 @@ func setLocks(ctx context.Context, m *image.Image, stopped []*parasite.Process, 
 	}
 	for i := range m.Processes {
 		p, target := &m.Processes[i], stopped[i]
+		if target == nil && len(p.Locks) == 0 { // only the freezer holds it
+			continue
+		}
 		errs = append(errs, setRecordLocks(ctx, p, m.Files, target, release)...)
 		if err := target.ReleaseScratch(ctx); err != nil {
 			errs = append(errs, err)

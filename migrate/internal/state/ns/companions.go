@@ -52,7 +52,7 @@ func unitBeside(d *kind.TreeDump, pid int) int {
 func sameCgroup(pid, other int) (bool, error) {
 	own, err1 := procfs.Process{PID: pid}.Read("cgroup")
 	theirs, err2 := procfs.Process{PID: other}.Read("cgroup")
-	return err1 == nil && err2 == nil && systemd.Cgroup(own) == systemd.Cgroup(theirs), cmp.Or(err1, err2)
+	return err1 == nil && err2 == nil && samePath(systemd.Cgroup(own), systemd.Cgroup(theirs)), cmp.Or(err1, err2)
 }
 
 // checkBeside fails for an orphan that has appeared since the inventory, and was therefore created in the first unit.

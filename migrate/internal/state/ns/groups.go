@@ -51,6 +51,13 @@ var ControlGroups = kind.Process{
 	},
 }
 
+// ThawedSuffix names the sibling cgroup in which some processes of a frozen tree run injected calls. The two count as one.
+const ThawedSuffix = ".thawed"
+
+func samePath(a, b string) bool {
+	return strings.TrimSuffix(a, ThawedSuffix) == strings.TrimSuffix(b, ThawedSuffix)
+}
+
 // compareGroups reports groups of version 1 that a process is in, and the first one of its tree is not. That of version 2 all have in common.
 func compareGroups(d *kind.ProcessDump, first int) error {
 	own, err := d.Proc.Read("cgroup")
@@ -63,7 +70,7 @@ func compareGroups(d *kind.ProcessDump, first int) error {
 	}
 	common, err := cgroup.Of(first)
 	for _, g := range groups {
-		if !slices.ContainsFunc(common, func(c cgroup.Group) bool { return c.Mount == g.Mount && c.Path == g.Path }) {
+		if !slices.ContainsFunc(common, func(c cgroup.Group) bool { return c.Mount == g.Mount && samePath(c.Path, g.Path) }) {
 			d.Warn(migrate.CodeLost, "set its limits on the destination after the migration", "process %d is in a separate cgroup, %s, which is not migrated", d.Proc.PID, filepath.Join(g.Mount, g.Path))
 		}
 	}
