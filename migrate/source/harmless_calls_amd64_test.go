@@ -32,6 +32,7 @@ type callCase struct {
 const (
 	withFile      = `f = os.open(DIR + b"file", os.O_RDWR | os.O_CREAT); os.pwrite(f, bytes(4 * PAGE), 0); `
 	newThread     = `libc.pthread_create(ctypes.c_long(buf()), None, libc.pause, None)`
+	bareThread    = `libc.clone(libc.syscall, ctypes.c_long(mapped() + 4 * PAGE), 0x50f00, ctypes.c_long(34))` // in pause, without rseq
 	withPipe      = `r, w = os.pipe(); `
 	withPair      = `a, b = [s.detach() for s in socket.socketpair()]; os.write(b, bytes(64)); `
 	withEpoll     = withPipe + `e = must(291, 0); `
@@ -397,8 +398,8 @@ var memoryCalls = []callCase{
 	{number: unix.SYS_FORK, name: "fork", alone: true, do: `os.waitid(os.P_PID, call() or os._exit(0), os.WEXITED | os.WNOWAIT)`, shows: hasZombie},
 	{number: unix.SYS_CLONE, name: "clone a process", alone: true, do: `os.waitid(os.P_PID, call(17) or os._exit(0), os.WEXITED | os.WNOWAIT)`, shows: hasZombie},
 	{
-		number: unix.SYS_CLONE, name: "clone a thread", alone: true, shows: hasThreads(3),
-		do: `made.add(NR); libc.clone(libc.syscall, ctypes.c_long(mapped() + 4 * PAGE), 0x50f00, ctypes.c_long(34)) # pause`,
+		number: unix.SYS_CLONE, name: "clone a thread", alone: true, shows: hasThreads(4),
+		before: bareThread, do: `made.add(NR); ` + bareThread,
 	},
 	{number: unix.SYS_CLONE3, name: "pthread_create", alone: true, do: `made.add(NR); ` + newThread, shows: hasThreads(3)},
 	{number: unix.SYS_CLONE3, name: "a thread replaces the second", alone: true, do: `made.add(NR); in_thread(_thread.exit); ` + newThread + "\nwhile raw(234, pid, tid) == 0: pass", shows: hasThreads(2)},

@@ -78,7 +78,7 @@ func stateProbes(xsaveBytes probe) []probe {
 		stateChildrenOfSelf:  {path: "task_struct.children.next>list_head.next"},
 		stateSyscallWork:     {path: "task_struct.thread_info.syscall_work"},
 		stateRing:            {path: "task_struct.io_uring", optional: true},
-		stateRobustList:      {path: "task_struct.robust_list"},
+		stateRobustList:      {path: "task_struct.futex.robust_list|task_struct.robust_list"},
 		stateRseq:            {path: "task_struct.rseq.usrptr|task_struct.rseq"},
 		stateRseqBytes:       {path: "task_struct.rseq.len|task_struct.rseq_len", optional: true}, // Linux 6.3
 		stateRseqSignature:   {path: "task_struct.rseq.sig|task_struct.rseq_sig"},
