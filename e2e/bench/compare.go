@@ -38,6 +38,7 @@ type sample struct {
 	earlier  time.Duration // the longest stop before the freeze
 	waited   time.Duration // the longest wait of a client; 0: not measured
 	lost     time.Duration // see scenario.lost
+	rounds   []migrate.Round
 	misses   []migrate.FastPathMiss
 	phases   map[string]float64
 	estimate float64 // the engine's, divided by the downtime that it reports; 0: none
@@ -225,7 +226,7 @@ func mover(flags []string, traces string) engine {
 		if err != nil || r.Code != 0 {
 			return s, errors.Join(err, errors.New(r.Stderr))
 		}
-		s.phases, s.estimate, s.misses = r.PhasesMS, r.EstimateMS/r.DowntimeMS, r.FastPathMisses
+		s.phases, s.estimate, s.misses, s.rounds = r.PhasesMS, r.EstimateMS/r.DowntimeMS, r.FastPathMisses, r.Rounds
 		ctx, cancel := context.WithTimeout(ctx, time.Minute)
 		defer cancel()
 		err = testbed.Await(ctx, "the workload to run on "+to, func() (arrived bool, _ error) {

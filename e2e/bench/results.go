@@ -10,6 +10,8 @@ import (
 	"strings"
 	"text/tabwriter"
 	"time"
+
+	"github.com/pagurus-project/pagurus/migrate"
 )
 
 // ranked returns the samples with the median and the highest value.
@@ -104,8 +106,24 @@ func (r *result) printExtras(out io.Writer) {
 	}
 	figure("longest wait of a client", func(s sample) time.Duration { return s.waited })
 	figure("lost service", func(s sample) time.Duration { return s.lost })
+	if r.lost != nil {
+		printRounds(out, "this tree", r.current)
+		printRounds(out, "baseline", r.baseline)
+	}
 	if missed := slices.DeleteFunc(slices.Clone(r.current), func(s sample) bool { return len(s.misses) == 0 }); len(missed) > 0 {
 		fmt.Fprintf(out, "\n%s: %d of %d migrations missed the fast path; a process %s.\n", r.name, len(missed), len(r.current), missed[0].misses[0].Cause)
+	}
+}
+
+// printRounds attributes lost service. Each page of a later round has cost the process one write fault.
+func printRounds(out io.Writer, engine string, samples []sample) {
+	for _, s := range samples {
+		first, later := s.rounds[0], migrate.Round{}
+		for _, r := range s.rounds[1:] {
+			later.MS, later.Pages = later.MS+r.MS, later.Pages+r.Pages
+		}
+		fmt.Fprintf(out, "  %s lost %.0f: the first round took %.0f and sent %d of %d MiB; %d more took %.0f, after %d write faults.\n",
+			engine, ms(s.lost), first.MS, first.WireBytes>>20, first.Bytes>>20, len(s.rounds)-1, later.MS, later.Pages)
 	}
 }
 

@@ -100,7 +100,9 @@ func (t *trial) redisRate(ctx context.Context, while func() error) (rate float64
 
 // lostService returns the pause that would cost Redis's clients as many requests as the move does.
 func lostService(ctx context.Context, t *trial, move func() error) (time.Duration, error) {
-	usual, _, err1 := t.redisRate(ctx, func() error { <-time.After(3 * time.Second); return nil })
+	undisturbed := func() error { <-time.After(3 * time.Second); return nil }
+	before, _, err1 := t.redisRate(ctx, undisturbed)
 	during, took, err2 := t.redisRate(ctx, move)
-	return time.Duration(float64(took) * (1 - during/usual)), cmp.Or(err1, err2)
+	after, _, err3 := t.redisRate(ctx, undisturbed)
+	return time.Duration(float64(took) * (1 - 2*during/(before+after))), cmp.Or(err1, err2, err3)
 }
