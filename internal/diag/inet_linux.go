@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"slices"
 
 	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
@@ -92,4 +93,10 @@ func ParseInet(data []byte, protocol byte) (s Inet, err error) {
 		s.V6Only = s.V6Only || a.Type == inetDiagSKV6Only && len(a.Data) > 0 && a.Data[0] != 0
 	}
 	return s, err
+}
+
+// IsWildcardServer reports a server that listens on all addresses, unless it has one of the HostPorts.
+func (s *Inet) IsWildcardServer() bool {
+	port := s.Local.Port()
+	return s.Listening && s.Local.Addr().IsUnspecified() && (!s.UDP || port < FirstEphemeralPort) && !slices.Contains(HostPorts, port)
 }

@@ -50,8 +50,7 @@ func checkUnbound(peer netip.Addr, addresses []netip.Addr) error {
 	uplinks, err1 := tunnel.Uplinks(peer)
 	sockets, err2 := diag.ListInet()
 	for _, s := range sockets {
-		wildcard := s.Local.Addr().IsUnspecified() && !slices.Contains(diag.HostPorts, s.Local.Port()) && (!s.UDP || s.Local.Port() < diag.FirstEphemeralPort)
-		if name, bound := uplinks[s.Device]; bound && (wildcard || slices.Contains(addresses, s.Local.Addr())) {
+		if name, bound := uplinks[s.Device]; bound && (s.IsWildcardServer() || slices.Contains(addresses, s.Local.Addr())) {
 			return fmt.Errorf("the socket at %v is bound to the device %s", s.Local, name)
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/migrate/internal/kernel/kstate"
 )
 
@@ -25,9 +26,7 @@ func must(t *testing.T, err error) {
 
 func fileReader(t *testing.T) *kstate.FileReader {
 	t.Helper()
-	if os.Geteuid() != 0 {
-		t.Skip("needs root")
-	}
+	testenv.Root(t)
 	reader, err := kstate.NewFileReader()
 	must(t, err)
 	t.Cleanup(func() { must(t, reader.Close()) })

@@ -57,6 +57,10 @@ func sumPhases(slowest map[string]float64, each []map[string]float64) map[string
 		sum[key] = 0
 		for _, phases := range each {
 			sum[key] += phases[key]
+		}
+	}
+	if _, counted := sum[migrate.KeyDumped]; counted {
+		for _, phases := range each {
 			migrate.AddMisses(sum, migrate.MissesIn(phases))
 		}
 	}

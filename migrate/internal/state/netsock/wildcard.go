@@ -48,10 +48,8 @@ func addressesOfOthers(pids []int) (map[netip.Addr]bool, error) {
 	}
 	byInode := make(map[uint32]netip.Addr)
 	for _, s := range sockets {
-		at := s.Local
-		server := s.Listening && (!s.UDP || at.Port() < diag.FirstEphemeralPort)
-		if s.Inode != 0 && (!at.Addr().IsUnspecified() || server && !slices.Contains(diag.HostPorts, at.Port())) {
-			byInode[s.Inode] = at.Addr()
+		if at := s.Local.Addr(); s.Inode != 0 && (!at.IsUnspecified() || s.IsWildcardServer()) {
+			byInode[s.Inode] = at
 		}
 	}
 	// Looking the sockets up in other processes leaves out kernel sockets (VXLAN), and those that the tree has just closed.
