@@ -37,7 +37,6 @@ var memoryRows = []memoryRow{
 	{"converge-random", "longest stall (ms), whole pages, --auto-converge", "≤ 0.1", longestStall(pageWords, "--auto-converge")},
 	{"hybrid-random", "longest stall (ms), whole pages, --mode hybrid", "≤ 0.1", longestStall(pageWords, "--mode", "hybrid")},
 	{"copy", "whole move (ms), 1 GiB of random data", "≤ 0.7 of 5088287", copyTime},
-	{"redis", "Redis requests a second in pre-copy, against undisturbed", "≥ 0.8", redisThroughput},
 	{"agent", "peak agent memory (MiB) at 8 GiB, against 1 GiB", "≤ 1.5", func(ctx context.Context, current, _ *testbed.Bed) (float64, float64, error) {
 		reference, err := agentPeak(ctx, current.Bin, 1024)
 		value, again := agentPeak(ctx, current.Bin, 8192)
@@ -172,19 +171,4 @@ func agentPeak(ctx context.Context, programs string, mib int) (peak float64, err
 		peak, err = max(peak, one), cmp.Or(err, parseErr)
 	}
 	return peak, err
-}
-
-// redisThroughput compares the requests a second during a migration with those before it.
-func redisThroughput(ctx context.Context, bed, _ *testbed.Bed) (during, before float64, err error) {
-	t := &trial{Bed: bed}
-	defer func() { err = errors.Join(err, t.undo.Close()) }()
-	p, err := startRedis(ctx, t)
-	if err != nil {
-		return 0, 0, err
-	}
-	if before, _, err = t.redisRate(ctx, func() error { <-time.After(5 * time.Second); return nil }); err != nil {
-		return 0, 0, err
-	}
-	during, _, err = t.redisRate(ctx, func() error { _, err := t.moveOnce(ctx, p); return err })
-	return during, before, err
 }

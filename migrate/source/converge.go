@@ -18,8 +18,6 @@ import (
 type convergence struct {
 	lazy    bool // pages that can arrive after the thaw are withheld
 	holding int  // consecutive rounds that have held back hot pages
-	yields  bool // this round leaves the CPU to the process
-	yielded bool // the last round did pause, so the process had more time to write
 
 	willWait  bool // the rounds are followed by the wait for permission to freeze
 	exhausted bool // no round is left for after that wait
@@ -57,9 +55,7 @@ func (m *Migration) schedule(s *precopy.Survey, n uint32, at time.Time) {
 	m.gauges.mu.Lock()
 	pace := m.gauges.pace
 	m.gauges.mu.Unlock()
-	diverging := !c.lazy && pace.Diverging(written)
-	changed := diverging && !c.yielded && m.escalate()
-	c.yields = !diverging && m.tree.throttle.level() == 0
+	changed := !c.lazy && pace.Diverging(written) && m.escalate()
 	resent := m.resendSuspects(s)
 	switch {
 	case c.lazy:

@@ -212,8 +212,7 @@ func (m *Migration) round(ctx context.Context, heard *replies, n uint32) error {
 	took := time.Since(start)
 	m.gauges.mu.Lock()
 	defer m.gauges.mu.Unlock()
-	m.gauges.pace.Sent(stats.Bytes, max(took-m.stream.trip-m.stream.paused, 0))
-	m.converge.yielded = m.stream.paused > took/2
+	m.gauges.pace.Sent(stats.Bytes, max(took-m.stream.trip, 0))
 	m.noteRoundLocked(stats, took, false)
 	return nil
 }
@@ -337,12 +336,8 @@ func (m *Migration) sendPages(ctx context.Context, s *precopy.Survey, n uint32, 
 	m.gauges.mu.Lock()
 	m.gauges.round, m.gauges.stream, m.gauges.pages = n, stream, s.Pages()
 	m.gauges.mu.Unlock()
-	runs := slices.Values(s.Runs)
-	if m.stream.paused = 0; m.converge.yields && !last {
-		runs = yielding(ctx, m.tree.group.Dir(), s.Runs, &m.stream.paused)
-	}
 	stats, err := m.stream.sendRound(ctx, pageserver.RoundSpec{
-		N: stream, Runs: runs, Drops: slices.Values(s.Drops), Urgent: last, Rewritten: n > 0 && !last,
+		N: stream, Runs: slices.Values(s.Runs), Drops: slices.Values(s.Drops), Urgent: last, Rewritten: n > 0 && !last,
 	}, s.Pages())
 	stats.N = n
 	return stats, err

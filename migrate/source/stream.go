@@ -19,7 +19,6 @@ type stream struct {
 	streamed   uint32              // rounds of the sender so far
 	ahead      pageserver.Counters // sent before the layout of the current round
 	trip       time.Duration       // round-trip time
-	paused     time.Duration       // for how long the last round yielded the CPU
 	features   features
 	codec      pageserver.Codec
 	triedLanes bool
