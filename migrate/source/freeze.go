@@ -233,8 +233,7 @@ func (f *freeze) prepareDump(ctx context.Context) error {
 	if err := f.tree.awaitEnded(ctx); err != nil {
 		return err
 	}
-	f.tree.prepareThaw()
-	defer f.tree.prepareThaw() // which no longer waits, so that the notes are fresh
+	defer f.tree.prepareThaw()
 	return task.NoteWaits(f.dump, f.pids())
 }
 

@@ -135,7 +135,7 @@ func newMigration(a *attempt, group groupSet) *Migration {
 		},
 	}
 	m.memory = precopy.New(precopy.Config{Tracker: a.host.tracker, Checkpoint: a.plan.Checkpoint, SendAhead: m.stream.sendAhead})
-	m.tree = processTree{attempt: a, memory: m.memory, group: group, grouped: a.plan.Group != ""}
+	m.tree = processTree{attempt: a, memory: m.memory, group: group, grouped: a.plan.Group != "", stopTouching: func() {}}
 	m.signals = signalForwarder{attempt: a, stream: &m.stream}
 	m.gauges.measured.PhasesMS = make(map[string]float64)
 	return m

@@ -6,6 +6,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 	"github.com/pagurus-project/pagurus/migrate/internal/process/tracee"
@@ -16,13 +17,39 @@ import (
 // some moves to a thawed sibling of its cgroup. The sibling joins the tree's set of cgroups: it is frozen after the
 // dump, journalled, and dissolved like the others.
 
-// prepareThaw comes just before a freeze. A move between cgroups waits for an RCU grace period, unless it
-// closely follows another (cgroup_threadgroup_rwsem). Moving this process to where it is does that waiting.
-func (t *processTree) prepareThaw() {
-	if t.thawsApart = false; len(t.processes) > 1 && t.hasBaseline() && !t.dump.Verify {
-		own, err := freezer.Of(t.host.config.CgroupRoot, os.Getpid())
-		t.thawsApart = err == nil && own.Add(os.Getpid()) == nil
+// touchCgroups moves this process to where it is. A move between cgroups waits for an RCU grace period, unless
+// it closely follows another (cgroup_threadgroup_rwsem).
+func (h *Host) touchCgroups() error {
+	own, err := freezer.Of(h.config.CgroupRoot, os.Getpid())
+	if err != nil {
+		return err
 	}
+	return own.Add(os.Getpid())
+}
+
+func (t *processTree) mayThawApart() bool {
+	return len(t.processes) > 1 && t.hasBaseline() && !t.dump.Verify
+}
+
+// expectThaw has that wait overlap a round that may be the last.
+func (t *processTree) expectThaw(ctx context.Context) {
+	const lasts, every = 250 * time.Millisecond, 2 * time.Millisecond
+	if t.stopTouching(); !t.mayThawApart() {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, lasts)
+	t.stopTouching = cancel
+	t.host.background.Go(func() {
+		for ctx.Err() == nil && t.host.touchCgroups() == nil {
+			sleep(ctx, every)
+		}
+	})
+}
+
+// prepareThaw comes just before a freeze, in which a move then does not wait.
+func (t *processTree) prepareThaw() {
+	t.stopTouching()
+	t.thawsApart = t.mayThawApart() && t.host.touchCgroups() == nil
 }
 
 // thawSome lets some processes of an observed tree run injected calls.

@@ -198,6 +198,7 @@ func (m *Migration) round(ctx context.Context, heard *replies, n uint32) error {
 		return err
 	}
 	m.openLanes(ctx, s)
+	m.tree.expectThaw(ctx)
 	start := time.Now()
 	if err := m.sendLayout(ctx, s, false); err != nil {
 		return err

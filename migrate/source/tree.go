@@ -58,7 +58,8 @@ type processTree struct {
 	seizures int // counts the calls of seizeFrozen
 	frozenAt time.Time
 
-	thawsApart bool // see prepareThaw
+	thawsApart   bool   // see prepareThaw
+	stopTouching func() // see expectThaw
 
 	misses      []migrate.FastPathMiss // of the last dump
 	provenCount int                    // of the processes in the last image
