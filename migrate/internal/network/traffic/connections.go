@@ -205,6 +205,8 @@ func (n *Network) BeginHold(ctx context.Context) error {
 			// Each of these walks the kernel's whole table of sockets.
 			if b.unowned, b.err = netsock.ListUnowned(); b.err == nil && b.unowned.HasClosed(n.addresses()) {
 				listing.Go(func() { b.timeWaits = n.listTimeWaits() })
+			}
+			if b.unowned.MayHaveOrphans(n.addresses()) {
 				b.orphans = n.listOrphans()
 			}
 			listing.Wait()

@@ -73,3 +73,8 @@ func (all Unowned) HasClosed(addresses []netip.Addr) bool {
 		return !open && slices.ContainsFunc(addresses, func(a netip.Addr) bool { return a.Unmap().WithZone("") == endpointOf(s.ID.Source, 0).Addr() })
 	})
 }
+
+// MayHaveOrphans is HasClosed without TIME-WAIT sockets, which have nothing left to send.
+func (all Unowned) MayHaveOrphans(addresses []netip.Addr) bool {
+	return slices.DeleteFunc(slices.Clone(all), func(s *linknet.Socket) bool { return s.State == unix.BPF_TCP_TIME_WAIT }).HasClosed(addresses)
+}
