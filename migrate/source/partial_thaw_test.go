@@ -1,6 +1,7 @@
 package source
 
 import (
+	"errors"
 	"os"
 	"slices"
 	"strings"
@@ -66,11 +67,8 @@ func TestOnlyTheChangedProcessIsTraced(t *testing.T) {
 	}
 }
 
-// If the agent dies, the thawed process runs. The next agent resumes the others, and says that the lock was free meanwhile.
-func TestRecoverFromPartialThaw(t *testing.T) {
-	h := newProvingHost(t)
-	s := dumpInPart(t, h, lockRecord)
-	pids, groups := s.m.pids(), s.m.tree.group
+// crash gives up all that the death of the agent would.
+func (s *scripted) crash() {
 	s.must(s.m.processes.Close())
 	s.m.phase = phaseOver
 	s.must(s.m.dump.Witness.Close())
@@ -78,11 +76,35 @@ func TestRecoverFromPartialThaw(t *testing.T) {
 	if s.m.tree.births != nil {
 		s.must(s.m.tree.births.Close())
 	}
+}
+
+func (s *scripted) resumeAfterCrash(h *Host) (Resumed, error) {
+	s.m.plan.FrozenAt = 1
+	next, err := h.Recover(s.t.Context(), s.m.plan, func(Plan) error { return nil })
+	s.must(err)
+	return next.Resume(s.t.Context())
+}
+
+func TestThawedProcessMayExitAfterCrash(t *testing.T) {
+	h := newProvingHost(t)
+	s := dumpInPart(t, h, "if os.fork() == 0: signal.pause()")
+	thawed := s.m.tree.group.More[0]
+	s.crash()
+	s.must(errors.Join(thawed.Kill(), thawed.AwaitEmpty(t.Context())))
+	if resumed, err := s.resumeAfterCrash(h); err != nil || resumed.Lost != "" || s.value("7") != 7 {
+		t.Errorf("%+v, %v", resumed, err)
+	}
+}
+
+// If the agent dies, the thawed process runs. The next agent resumes the others, and says that the lock was free meanwhile.
+func TestRecoverFromPartialThaw(t *testing.T) {
+	h := newProvingHost(t)
+	s := dumpInPart(t, h, lockRecord)
+	pids, groups := s.m.pids(), s.m.tree.group
+	s.crash()
 	s.run("pass")
 
-	next, err := h.Recover(t.Context(), s.m.plan, func(Plan) error { return nil })
-	s.must(err)
-	resumed, err := next.Resume(t.Context())
+	resumed, err := s.resumeAfterCrash(h)
 	if err != nil || !s.holdsRecord() || !strings.Contains(resumed.Lost, "may have run without them") {
 		t.Errorf("%+v, %v; locked: %v", resumed, err, s.holdsRecord())
 	}

@@ -43,7 +43,7 @@ func (h *Host) Recover(_ context.Context, plan Plan, save func(Plan) error) (*Mi
 	m.offerMemory()
 	if plan.FrozenAt != 0 {
 		// An agent that dies while it takes the image leaves a tree that runs on.
-		frozen, err := m.tree.group.AllFrozen()
+		frozen, err := m.tree.group.stayedFrozen()
 		if err != nil {
 			return nil, errors.Join(err, m.processes.Close())
 		}
@@ -79,7 +79,7 @@ func (m *Migration) catch(ctx context.Context) error {
 	if frozen { // what follows may let it run for moments
 		m.network.ResumeConnections()
 	}
-	whole, err := m.tree.group.AllFrozen()
+	whole, err := m.tree.group.stayedFrozen()
 	if err != nil {
 		return err
 	}

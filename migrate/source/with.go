@@ -3,7 +3,10 @@ package source
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
+	"io/fs"
+	"os"
 	"slices"
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
@@ -84,4 +87,15 @@ func (s groupSet) below(parent freezer.Group) (freezer.Group, bool) {
 		}
 	}
 	return freezer.Group{}, false
+}
+
+// stayedFrozen reports whether no member is thawed. An empty one counts too: its processes may have run to their end.
+func (s groupSet) stayedFrozen() (bool, error) {
+	all, err := s.Group.Frozen()
+	for _, g := range s.More {
+		if _, gone := os.Stat(g.Dir()); all && err == nil && !errors.Is(gone, fs.ErrNotExist) {
+			all, err = g.Frozen()
+		}
+	}
+	return all, err
 }
