@@ -107,6 +107,26 @@ func Locks() (all []Lock, err error) {
 	return all, err
 }
 
+// A LockWait is a process that waits for a lock. A PID is 0 outside this PID namespace, and -1 for an OFD lock.
+type LockWait struct {
+	Held Lock
+	PID  int
+}
+
+// LockWaits lists those of the host.
+func LockWaits() (all []LockWait, err error) {
+	text, err := os.ReadFile("/proc/locks")
+	var held Lock
+	for line := range strings.Lines(string(text)) { // waiters follow the lock that blocks them
+		if l, err := parseLock(strings.Replace(line, "->", "", 1)); !strings.Contains(line, "->") {
+			held = l
+		} else if err == nil {
+			all = append(all, LockWait{held, l.PID})
+		}
+	}
+	return all, err
+}
+
 // parseLock parses
 //
 //	1: POSIX  ADVISORY  WRITE 812 fe:00:4711 0 EOF

@@ -145,6 +145,11 @@ func (m *Migration) inspect(ctx context.Context) (*image.Image, error) {
 	if err := errors.Join(netsock.CheckTunSockets(m.dump, inventory, m.pids()), file.CheckMappedLocks(m.dump, inventory), file.AttachLocalData(m.dump, inventory, m.host.stale, m.storage.remembered.dirs, m.foreignDatabases(inventory)...), file.AddListed(m.dump, inventory, m.host.stale, inTree)); err != nil {
 		return nil, err
 	}
+	if m.group() == nil { // or the waiter may be frozen along with the holder
+		if err := file.CheckLockWaits(m.dump, inventory, inTree); err != nil {
+			return nil, err
+		}
+	}
 	m.dump.Warnings = append(m.dump.Warnings, m.storage.remembered.warnings...)
 	err = errors.Join(file.AddDigests(ctx, m.dump, inventory.Files), m.workload.completeInventory(ctx, inventory))
 	return inventory.Renumbered(ns.Own(m.dump)), err
