@@ -65,7 +65,7 @@ func main() {
 	dataFiles := flag.Int("storage-files", 100_000, "number of small files for -storage; 0: skip that row")
 	disk := flag.String("disk", "/var/tmp", "directory for the hosts' local storage for -storage; empty: in memory")
 	bySize := flag.Bool("sizes", false, "only this tree: downtime by memory size, and what clients notice")
-	memory := flag.Bool("memory", false, "only the copy of memory: write-heavy processes, copy time, throughput in pre-copy, agent memory")
+	memory := flag.Bool("memory", false, "only the copy of memory: write-heavy processes, copy time, agent memory")
 	tracepoint := flag.Bool("tracepoint", false, "only what a migration's sys_exit tracepoint costs the system calls of other processes")
 	var c comparison
 	flag.BoolVar(&c.work, "work", true, "count the agents' CPU time and system calls in the freeze, in two extra moves a row (needs BPF)")
