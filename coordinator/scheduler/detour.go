@@ -66,9 +66,9 @@ func (w *worker) moveRoutesEarly(ctx context.Context) (moved bool, blockers []mi
 	return err == nil, nil
 }
 
-// awaitRoutes returns when an ended migration's detour is no longer needed.
+// awaitRoutes returns when an ended migration's detour is no longer needed. No route returns to a fenced source.
 func (w *worker) awaitRoutes(ctx context.Context, r migrate.Record) error {
-	if !w.s.wantsDetour(r) || r.Decision() == migrate.DecisionCommit || r.State == migrate.StateRefused {
+	if !w.s.wantsDetour(r) || r.Decision() == migrate.DecisionCommit || r.State == migrate.StateRefused || r.Source == migrate.OutcomeFenced {
 		return nil
 	}
 	return w.s.eachRoute(r.Addresses, func(a netip.Addr) error { return w.s.router.(RouteWaiter).Await(ctx, a) })

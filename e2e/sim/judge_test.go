@@ -167,6 +167,7 @@ func (w *world) settle() {
 	for pause := 10 * time.Millisecond; w.result.Violation == ""; pause = min(2*pause, 2*time.Second) {
 		sleep(w.ctx, pause)
 		w.fenceLost()
+		w.removeStranded()
 		unrest := w.unrest()
 		if w.pending == 0 && (unrest == "" || time.Since(calm) > 5*time.Second) {
 			w.budget, w.loses, w.delays, w.doubles = 0, 0, 0, 0

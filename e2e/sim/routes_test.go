@@ -118,6 +118,26 @@ func (w *world) judgeRoute(p *program) {
 	}
 }
 
+// removeStranded removes the routed addresses of a source that has vanished after an abort. Nothing awaits it that could be
+// fenced, and to the coordinators it may still serve its clients through the detour.
+func (w *world) removeStranded() {
+	for _, id := range w.ids {
+		r := w.records[id]
+		if w.routes == nil || !r.Settled() || r.Decision() == migrate.DecisionCommit || w.host(r.To).journal["migrations/"+id+"-target.json"] == nil {
+			continue
+		}
+		if source := w.host(r.From); !source.gone || r.Source == migrate.OutcomeFenced || time.Since(source.lost) < 5*time.Minute {
+			continue
+		}
+		for _, p := range r.Addresses {
+			_ = w.request("address rm", func(ctx context.Context, c *coordinator) error {
+				_, err := c.keeper.Remove(ctx, p.Addr())
+				return err
+			})
+		}
+	}
+}
+
 // routeUnrest is the part of unrest for routed addresses.
 func (w *world) routeUnrest() string {
 	for _, h := range w.hosts {
@@ -145,6 +165,11 @@ func TestRouted(t *testing.T) {
 		{"cancellation", func(w *world) { w.cancel(nil, 0) }, migrate.StateAborted},
 		{"the source agent dies", func(w *world) { w.crash(&w.host("host-a").node, 2*time.Minute) }, migrate.StateAborted},
 		{"the destination agent dies", func(w *world) { w.crash(&w.host("host-b").node, 2*time.Minute) }, migrate.StateAborted},
+		{"the source vanishes", func(w *world) { w.vanish(&w.host("host-a").node, 0) }, migrate.StateAborted},
+		{"the source vanishes before the route has returned", func(w *world) {
+			w.host("host-b").fails = 1
+			w.script["has resumed"] = func() { w.after(50*time.Millisecond, func() { w.vanish(&w.host("host-a").node, 0) }) }
+		}, migrate.StateAborted},
 		{"the coordinators restart", func(w *world) { w.crashServers(nil, time.Second) }, migrate.StateDone},
 	} {
 		t.Run(c.name, func(t *testing.T) {
