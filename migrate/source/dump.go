@@ -67,9 +67,14 @@ func (t *processTree) readImage(ctx context.Context) (*image.Image, error) {
 
 // settle readies the threads that ptrace has to read, and returns the processes as they then are.
 func (t *processTree) settle(ctx context.Context) ([]kind.Held, error) {
+	if t.allProven() {
+		return t.observed, nil
+	}
 	if t.observed == nil {
-		err := t.identifyCalls(ctx, t.processes)
-		return t.observe(), err
+		if err := t.identifyCalls(ctx, t.processes); err != nil {
+			return nil, err
+		}
+		return t.observe(), nil
 	}
 	var unproven tracee.Tree
 	for i, h := range t.observed {

@@ -54,7 +54,7 @@ func (t *processTree) prepareThaw() {
 
 // thawSome lets some processes of an observed tree run injected calls.
 func (t *processTree) thawSome(ctx context.Context, some tracee.Tree) error {
-	if t.observed == nil || len(some) == 0 {
+	if t.observed == nil {
 		return nil
 	}
 	if err := t.seizeFrozen(ctx, func(i int) bool { return slices.Contains(some, t.processes[i]) }); err != nil {

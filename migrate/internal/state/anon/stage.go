@@ -71,7 +71,7 @@ func stageWatches(r *kind.ProcessRestore) error {
 		if err != nil {
 			return err
 		}
-		script := kind.NewScript(r.Ctx, r.Shell)
+		script := r.Script()
 		for _, w := range watches {
 			script.Add(registration(int(set), w))
 		}
