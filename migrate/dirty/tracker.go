@@ -2,10 +2,10 @@ package dirty
 
 import (
 	"context"
+	"slices"
 	"sort"
 
 	"github.com/pagurus-project/pagurus/migrate/image"
-	"github.com/pagurus-project/pagurus/migrate/internal/memory/addrset"
 )
 
 // Range is a stretch of addresses.
@@ -45,7 +45,27 @@ func copiesFile(m *image.Mapping) bool {
 }
 
 // subtract is a without b; both are in order.
-func subtract(a, b []Range) []Range { return addrset.Set(a).Without(b) }
+func subtract(a, b []Range) []Range {
+	var out []Range
+	for _, r := range a {
+		for len(b) > 0 && b[0].End <= r.Start {
+			b = b[1:]
+		}
+		for _, cut := range b {
+			if cut.Start >= r.End {
+				break
+			}
+			if cut.Start > r.Start {
+				out = append(out, Range{Start: r.Start, End: cut.Start})
+			}
+			r.Start = min(cut.End, r.End)
+		}
+		if r.Start < r.End {
+			out = append(out, r)
+		}
+	}
+	return out
+}
 
 // clip is the part of the ranges that lies within r. They are in order.
 func clip(ranges []Range, r Range) []Range {
@@ -71,5 +91,26 @@ func push(ranges []Range, start, end uint64) []Range {
 	return append(ranges, Range{Start: start, End: end})
 }
 
+func byStart(a, b Range) int {
+	switch {
+	case a.Start < b.Start:
+		return -1
+	case a.Start > b.Start:
+		return 1
+	}
+	return 0
+}
+
 // join sorts ranges and joins those that touch or overlap.
-func join(ranges []Range) []Range { return addrset.Union(ranges) }
+func join(ranges []Range) []Range {
+	slices.SortFunc(ranges, byStart)
+	var out []Range
+	for _, r := range ranges {
+		if n := len(out); n > 0 && r.Start <= out[n-1].End {
+			out[n-1].End = max(out[n-1].End, r.End)
+			continue
+		}
+		out = append(out, r)
+	}
+	return out
+}
