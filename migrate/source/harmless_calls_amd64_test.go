@@ -2,6 +2,7 @@ package source
 
 import (
 	"fmt"
+	"runtime"
 	"slices"
 	"strings"
 	"testing"
@@ -32,7 +33,7 @@ type callCase struct {
 const (
 	withFile      = `f = os.open(DIR + b"file", os.O_RDWR | os.O_CREAT); os.pwrite(f, bytes(4 * PAGE), 0); `
 	newThread     = `libc.pthread_create(ctypes.c_long(buf()), None, libc.pause, None)`
-	bareThread    = `libc.clone(libc.syscall, ctypes.c_long(mapped() + 4 * PAGE), 0x50f00, ctypes.c_long(34))` // in pause, without rseq
+	bareThread    = `libc.clone(libc.syscall, ctypes.c_long(mapped() + 3 * PAGE), 0x50f00, ctypes.c_long(34))` // in pause, without rseq; syscall(3) reads above its stack
 	withPipe      = `r, w = os.pipe(); `
 	withPair      = `a, b = [s.detach() for s in socket.socketpair()]; os.write(b, bytes(64)); `
 	withEpoll     = withPipe + `e = must(291, 0); `
@@ -409,7 +410,7 @@ var memoryCalls = []callCase{
 	},
 	{
 		number: unix.SYS_CLONE3, name: "a thread inherits from the second", alone: true,
-		before: `in_thread(lambda: (must(157, 38, 1), os.nice(3)))`, do: `made.add(NR); in_thread(lambda: ` + newThread + `)`,
+		before: `in_thread(lambda: (must(157, 38, 1), os.nice(3)))`, do: `made.add(NR); in_thread(lambda: ` + newThread + `); in_thread(lambda: None)`, // which waits for the first
 		shows: func(_ *scripted, d dumped) bool {
 			return len(d.Threads) == 3 && d.other.Credentials.NoNewPrivs && d.other.Scheduling != d.main.Scheduling
 		},
@@ -461,6 +462,8 @@ func groupCalls() (groups [][]callCase) {
 }
 
 func testCalls(t *testing.T, h *Host, group []callCase) {
+	runtime.LockOSThread() // a tracer could otherwise end this thread, which sends its child the parent-death signal
+	defer runtime.UnlockOSThread()
 	s := startScripted(t)
 	for i, c := range group {
 		s.scope = i

@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
+	"github.com/pagurus-project/pagurus/migrate"
 	"github.com/pagurus-project/pagurus/migrate/freezer"
 )
 
@@ -64,6 +65,22 @@ func TestOnlyTheChangedProcessIsTraced(t *testing.T) {
 				t.Error("no process is proven")
 			}
 		})
+	}
+}
+
+// Another migration cannot take a process out of the sibling cgroup.
+func TestSiblingCgroupIsBusy(t *testing.T) {
+	h := newProvingHost(t)
+	s := dumpInPart(t, h, `must(157, 38, 1)`)
+	s.must(s.m.tree.group.Freeze(t.Context()))
+	dropTracers(t, s.m)
+	c := inspection(s.pid)
+	c.Live = func(migration string) bool { return migration == s.m.config.Migration }
+	if in, err := h.Inspect(t.Context(), c); err != nil || len(in.Blockers) != 1 || in.Blockers[0].Code != migrate.CodeBusy {
+		t.Errorf("%+v, %v", in, err)
+	}
+	if frozen, err := s.m.tree.group.AllFrozen(); !frozen || groupOf(t, h, s.pid) != s.m.tree.group.More[0] {
+		t.Errorf("the process is in %v; frozen: %v, %v", groupOf(t, h, s.pid), frozen, err)
 	}
 }
 

@@ -215,6 +215,7 @@ func groupOf(t *testing.T, h *Host, pid int) freezer.Group {
 // does not move by itself.
 func TestTwoMigrations(t *testing.T) {
 	h := newHost(t)
+	h.calls = nil // the tree then has one cgroup; TestSiblingCgroupIsBusy has the case of two
 	parent, child, grandchild := startFamily(t)
 	m := start(t, h, child, migrate.Options{})
 	if err := m.Run(t.Context(), newReplica().connect(t), &recorder{}); err != nil {
