@@ -100,7 +100,9 @@ const missChanged = "has a changed limit, signal action or other setting"
 // withThreads adapts a baseline to threads that have come and gone. A new thread takes the settings of
 // an unchanged one of its class, as it would in a full dump: see [ProcessDump.Distinct].
 func (b *Baseline) withThreads(o *Observation) (_ *Baseline, miss string) {
-	if _, same := b.threads[string(o.Threads[b.Process.PID].Settings)]; !same {
+	if main := o.Threads[b.Process.PID]; main == nil {
+		return nil, missUnobserved
+	} else if _, same := b.threads[string(main.Settings)]; !same {
 		return nil, missChanged
 	}
 	class := func(tid int) [2]string { return [2]string{o.Facts[tid].Class, string(o.Threads[tid].Scheduling)} }
