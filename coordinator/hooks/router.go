@@ -103,6 +103,12 @@ func (r *Router) Await(ctx context.Context, a netip.Addr) error {
 	}
 }
 
+// Pending reports whether the last assignment of an address was to host, and has not succeeded.
+func (r *Router) Pending(a netip.Addr, host string) bool {
+	last, _ := r.routes.Find(a.String())
+	return last.Host == host && len(last.Confirmed) == 0
+}
+
 // Refresh is Reconcile without trust in earlier results: a router may have lost its table.
 func (r *Router) Refresh(ctx context.Context, a netip.Addr) error {
 	return r.exclusively(ctx, a, func(ctx context.Context) error {

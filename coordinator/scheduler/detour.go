@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/netip"
+	"slices"
 
 	"github.com/pagurus-project/pagurus/cluster/logline"
 	"github.com/pagurus-project/pagurus/migrate"
@@ -23,6 +24,8 @@ import (
 type RouteWaiter interface {
 	// Await returns when the route of an address is known to lead to its owner.
 	Await(ctx context.Context, a netip.Addr) error
+	// Pending reports whether the last assignment of an address was to host, and has not succeeded.
+	Pending(a netip.Addr, host string) bool
 }
 
 // wantsDetour reports whether a migration will move routes.
@@ -43,6 +46,11 @@ func (w *worker) moveRoutesEarly(ctx context.Context) (moved bool, blockers []mi
 	r, _ := w.s.log.Record(w.id)
 	if !w.s.wantsDetour(r) || r.Armed {
 		return r.Armed, nil
+	}
+	// If repairRoutes has failed, clients may depend on the earlier detour, which a new one would replace.
+	if slices.ContainsFunc(w.s.routed(r.Addresses), func(a netip.Addr) bool { return w.s.router.(RouteWaiter).Pending(a, r.From) }) {
+		w.logger.Warn("a route has not returned to the source; the address hook will run in the freeze")
+		return false, nil
 	}
 	for _, side := range []migrate.Side{migrate.SideTarget, migrate.SideSource} {
 		err := w.s.reach(ctx, r.Host(side), func(ctx context.Context, agent migratev1.AgentClient) error {

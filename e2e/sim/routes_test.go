@@ -26,6 +26,7 @@ type route struct {
 	call string // orders the calls: one that a later call has overtaken has no effect
 	// exposed says that a fault, or a hook in the freeze, has left the address without a detour.
 	exposed bool
+	rejects *host // the hook fails there
 }
 
 // useRouter adds the address hook's dispatcher to a coordinator, and returns its part of leading.
@@ -64,6 +65,9 @@ func (g greeter) RunHook(ctx context.Context, req *migratev1.RunHookRequest) (*m
 	}
 	sleep(w.ctx, w.upTo(time.Second))
 	r := w.routes[call.Address]
+	if r.rejects == k.host {
+		return nil, errors.New("the cloud rejects this host")
+	}
 	if call.HostAddress < r.call {
 		return nil, errors.New("a later call has overtaken this one")
 	}
@@ -192,5 +196,26 @@ func TestRouted(t *testing.T) {
 				}
 			}
 		})
+	}
+}
+
+// A route that cannot return after an abort keeps its detour during the next migration.
+func TestRouteCannotReturn(t *testing.T) {
+	for n := range uint64(20) {
+		var first, second migrate.Record
+		r := simulate(t, firstRouted+n*routedEvery, nil, func(w *world) {
+			p, source := w.programs[0], w.host("host-a")
+			w.script = map[string]func(){"has moved the route": func() {
+				w.host("host-b").fails, w.routes[p.address.Addr()].rejects = 1, source
+			}}
+			aborted := w.move(p, source, w.host("host-b"), migrate.Options{})
+			sleep(w.ctx, time.Minute)
+			id := w.move(p, source, w.host([]string{"host-b", "host-c"}[n%2]), migrate.Options{})
+			w.settle()
+			first, second = w.records[aborted], w.records[id]
+		})
+		if r.Violation != "" || first.State != migrate.StateAborted || second.State != migrate.StateDone {
+			t.Errorf("seed %d: the migrations are %s and %s (%s): %s", r.Seed, first.State, second.State, second.Reason, r.Violation)
+		}
 	}
 }
