@@ -98,7 +98,13 @@ func (d *detourTest) ends(id string, want migrate.State) {
 	if r.State != want {
 		d.Fatalf("the migration is %s (%s), want %s", r.State, r.Reason, want)
 	}
-	for _, name := range []string{r.From, r.To} {
+	d.closedOn(r.From, r.To)
+}
+
+// closedOn waits until the hosts have no detour, and checks that clients are served without it.
+func (d *detourTest) closedOn(hosts ...string) {
+	d.Helper()
+	for _, name := range hosts {
 		d.must(testbed.Await(d.ctx, "the end of the detour on "+name, func() (bool, error) {
 			return !strings.Contains(on(d.ctx, d.T, name, "nft", "list", "tables"), "detour"), nil
 		}))
@@ -167,6 +173,27 @@ func TestDetourOutlivesAgents(t *testing.T) {
 	d.pass("before")
 	d.pass("after")
 	d.ends(id, migrate.StateAborted)
+}
+
+// oneWayRoute is the example hook, but never assigns to host-a, and can fail after it has changed the route.
+const oneWayRoute = `#!/bin/sh
+[ "$1 $(uname -n)" != "address-assign host-a" ] && "${0%/*}/route" "$1" || exit
+[ "$1" != address-assign ] || ! rm "$0.fail" 2>/dev/null
+`
+
+// A route that cannot return keeps its detour until another migration has taken the process away.
+func TestDetourAfterFailedReturn(t *testing.T) {
+	testenv.Long(t)
+	for _, to := range []string{"host-b", "host-c"} {
+		t.Run(to, func(t *testing.T) {
+			d := newDetourTest(t, "10.99.0.1/32")
+			d.must(errors.Join(os.WriteFile(d.hook, []byte(oneWayRoute), 0o700), os.WriteFile(d.hook+".fail", nil, 0o600)))
+			mustPrint(d.ctx, t, fmt.Sprint("move --from host-a --to host-b ", d.server.PID), 3)
+			d.served()
+			mustServe(t, d.clients, func() { moved(d.ctx, t, d.server, to) })
+			d.closedOn(allHosts...)
+		})
+	}
 }
 
 // Without a detour, the route still moves, and preflight says why the process waits for it.
