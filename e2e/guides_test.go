@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pagurus-project/pagurus/internal/testenv"
 	"github.com/pagurus-project/pagurus/internal/testenv/manual"
 	"github.com/pagurus-project/pagurus/migrate"
 )
@@ -19,6 +20,15 @@ func TestGuides(t *testing.T) {
 		s.run(page, func(s site) { s.followTranscript(manual.Transcript(s.t, "../docs/"+page)) })
 	}
 	s.activeOn("host-a", "redis-server")
+}
+
+// TestGuidesCloud follows the guide to a routed address. The lab has installed the hook.
+func TestGuidesCloud(t *testing.T) {
+	testenv.Long(t)
+	need(t, "redis-server")
+	ctx := limit(t, 2*testenv.Timeout)
+	routedLab(ctx, t)
+	labSite(ctx, t).followTranscript(manual.Transcript(t, "../docs/cloud.md"))
 }
 
 // followTranscript runs each command on the host of its prompt, and compares its output.
