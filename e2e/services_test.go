@@ -10,7 +10,8 @@ import (
 	"github.com/pagurus-project/pagurus/migrate"
 )
 
-const sleeps = "ExecStart=sleep 1000"
+// With Type=exec, a start returns only when the directories and the sandbox of the unit exist.
+const sleeps = "Type=exec\nExecStart=sleep 1000"
 
 // TestServiceData covers the directories and run-time files of units.
 func TestServiceData(t *testing.T) {
