@@ -70,7 +70,9 @@ func sampleCalls(into *[]float64, programs int, while func() error) error {
 		before, err := programsOnSysExit()
 		ns := timeCall()
 		after, again := programsOnSysExit()
-		if err = errors.Join(err, again); err != nil {
+		if err = errors.Join(err, again); errors.Is(err, unix.EAGAIN) { // a link is being attached
+			continue
+		} else if err != nil {
 			return errors.Join(err, <-done)
 		}
 		if before == programs && after == programs {
