@@ -117,14 +117,22 @@ func dumpSystemV(d *kind.TreeDump) error {
 		return err
 	}
 	for _, o := range memory {
-		byEnded := s.isOurs(o.number("cpid")) && !slices.Contains(d.PIDs, o.number("cpid"))
-		used := s.isOurs(o.number("lpid")) && int64(max(o.number("atime"), o.number("dtime"))) >= s.began
-		if o.number("nattch") == 0 && !hasMade(d, o) && (byEnded || used) {
+		if o.number("nattch") == 0 && !hasMade(d, o) && s.hasUsed(o) {
 			d.Block(migrate.CodeProcessState, fmt.Sprintf("restart the program on the destination, or remove the segment if it is stale (ipcrm -m %d)", o.number("shmid")),
 				"the process uses System V shared memory %d, which it did not create and has not attached", o.number("shmid"))
 		}
 	}
 	return s.each(s.dump)
+}
+
+// hasUsed reports whether a zombie of the tree created a segment, or one of its processes used it last. A PID that was
+// recorded before the tree started belonged to another process.
+func (d *sysvDump) hasUsed(segment sysvObject) bool {
+	creator := segment.number("cpid")
+	if d.isOurs(creator) && !slices.Contains(d.PIDs, creator) && int64(segment.number("ctime")) >= d.began {
+		return true
+	}
+	return d.isOurs(segment.number("lpid")) && int64(max(segment.number("atime"), segment.number("dtime"))) >= d.began
 }
 
 // each calls f for all semaphores and queues of the host.

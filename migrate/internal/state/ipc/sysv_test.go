@@ -227,3 +227,15 @@ func TestMakeIdentified(t *testing.T) {
 		t.Errorf("removing them: %v", err)
 	}
 }
+
+func TestSegmentOfReusedPID(t *testing.T) {
+	d := &sysvDump{TreeDump: &kind.TreeDump{PIDs: []int{1}}, pids: []int{1, 2}, began: 100} // 2 is a zombie
+	for line, want := range map[string]bool{
+		"2 0 100 0": true, "2 2 99 99": false,
+		"3 1 50 100": true, "3 1 50 99": false, "3 3 100 100": false,
+	} {
+		if got := d.hasUsed(sysvObject{[]string{"cpid", "lpid", "ctime", "dtime"}, strings.Fields(line)}); got != want {
+			t.Errorf("segment %q: used %t, want %t", line, got, want)
+		}
+	}
+}
