@@ -3,12 +3,15 @@ package target_test
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"math"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -44,11 +47,29 @@ func TestMain(m *testing.M) {
 		os.Exit(0)
 	}
 	// What whoever runs the tests has left open is not to be inherited.
-	if err := unix.CloseRange(3, math.MaxUint32, unix.CLOSE_RANGE_CLOEXEC); err != nil {
+	if err := errors.Join(isolateIPC(), unix.CloseRange(3, math.MaxUint32, unix.CLOSE_RANGE_CLOEXEC)); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
 	os.Exit(m.Run())
+}
+
+// isolateIPC restarts the tests in a new IPC namespace. Preflight refuses a process while a System V object may be its own,
+// and the tests of other packages create such objects.
+func isolateIPC() error {
+	const isolated = "PAGURUS_TEST_ISOLATED_IPC=1"
+	if os.Geteuid() != 0 || slices.Contains(os.Environ(), isolated) {
+		return nil
+	}
+	self, err := os.Executable()
+	if err != nil {
+		return err
+	}
+	runtime.LockOSThread()
+	if err := unix.Unshare(unix.CLONE_NEWIPC); err != nil {
+		return fmt.Errorf("creating an IPC namespace: %w", err)
+	}
+	return unix.Exec(self, os.Args, append(os.Environ(), isolated))
 }
 
 // events are what a source reports.
