@@ -331,6 +331,20 @@ type Socket struct {
 	File          *SocketFile `cbor:"file,omitempty"`    // if the name is a path, and the file is still there
 	To            Index       `cbor:"to"`                // of datagrams: the socket that it is connected to, which is not to it
 	ToName        []byte      `cbor:"to_name,omitempty"` // the same outside of the tree
+	// Sibling is set if another container of the group has its peer. Only a destination that announces it gets one.
+	Sibling *Sibling `cbor:"sibling,omitempty"`
+}
+
+// A Sibling is the peer of a unix socket in another container's image.
+type Sibling struct {
+	// ID is the same for both ends of a connection. For datagrams, it is the inode of the receiver's file, and Name is its name.
+	ID   uint64 `cbor:"id"`
+	Name []byte `cbor:"name,omitempty"`
+	// Creates says that this container's restore makes the connection.
+	Creates bool `cbor:"creates,omitempty"`
+	// UID and GID are what SO_PEERCRED tells the peer.
+	UID uint32 `cbor:"uid"`
+	GID uint32 `cbor:"gid"`
 }
 
 // A Client is a unix socket of the tree whose connection a listener of the tree has not accepted yet.

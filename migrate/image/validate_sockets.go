@@ -43,6 +43,12 @@ func (m *Image) validateSockets() error {
 			return invalid("socket %d has closed clients or is connected to itself, which its type or state does not allow", i)
 		}
 		connected := s.Ended || s.Peer != None
+		if p := s.Sibling; p != nil {
+			if connected || s.Reset || s.Listens || s.Client != nil || s.ToSelf || s.To != None || len(s.ToName) > 0 || p.Creates && s.Type == sockDatagram || !m.Workload.Container() {
+				return invalid("socket %d has a peer in another container, which its state does not allow", i)
+			}
+			connected = p.Creates
+		}
 		if s.Accepted && (!connected || len(s.Name) == 0 || s.Name[0] != 0 || s.Peer != None && m.Sockets[s.Peer].Accepted) {
 			return invalid("socket %d is marked as accepted, which is inconsistent with its name or peer", i)
 		}

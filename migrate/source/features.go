@@ -29,6 +29,9 @@ func (m *Migration) negotiate(ctx context.Context, heard *replies) (err error) {
 		f.Compares, f.Schema, f.NoQueues, f.HalfOpen = compare.Compares, base.Schema, listeners.NoQueues, listeners.HalfOpen
 		err = cmp.Or(err1, err2, err3)
 	}
+	if !f.Siblings {
+		m.dump.Siblings = nil
+	}
 	m.network.NoQueues, m.network.MovesHalfOpen = f.NoQueues, f.HalfOpen && m.network.Deferred != nil
 	return err
 }

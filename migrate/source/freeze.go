@@ -102,11 +102,17 @@ func (f *freeze) prepare(ctx context.Context) error {
 // stop stops all threads and begins to hold packets.
 func (f *freeze) stop(ctx context.Context) error {
 	f.mayAsk(ctx, f.heard)
-	if err := f.tree.stopForDump(ctx); err != nil {
-		return errors.Join(f.checkTree(), err)
+	err := f.stopInTurn(ctx, func() error {
+		if err := f.tree.stopForDump(ctx); err != nil {
+			return errors.Join(f.checkTree(), err)
+		}
+		f.downtime.still = true
+		f.events.Frozen()
+		return nil
+	})
+	if err != nil {
+		return err
 	}
-	f.downtime.still = true
-	f.events.Frozen()
 	if young, err := f.carryYoung(); err != nil {
 		return err
 	} else if young && !f.dump.Last {

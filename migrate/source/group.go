@@ -1,12 +1,16 @@
 package source
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/netip"
 	"slices"
+	"time"
 
 	"github.com/pagurus-project/pagurus/internal/procfs"
+	"github.com/pagurus-project/pagurus/internal/wait"
+	"github.com/pagurus-project/pagurus/migrate/internal/state/afunix"
 )
 
 // A Group describes the other containers that migrate in the same freeze, each through a [Host] of its own.
@@ -30,6 +34,7 @@ const (
 	StageSeeded    Stage = "seeded"    // so have all that copy, and the others can map their files
 	StageConverged Stage = "converged" // new connections from outside are about to be held
 	StageReady     Stage = "ready"     // the freeze is about to begin
+	StageClients   Stage = "clients"   // from the second attempt: all have stopped, except to empty the accept queues of unix sockets
 	StageStopped   Stage = "stopped"   // no connection between the containers is opened any more
 	StageDumped    Stage = "dumped"    // no volume changes any more, and no container asks for another attempt
 	// StageRetry is not waited for. It ends the attempt for all containers.
@@ -56,7 +61,7 @@ func (m *Migration) joinGroup() {
 	if g == nil {
 		return
 	}
-	m.network.Exempt, m.network.Follows = g.Addresses, g.Follows
+	m.network.Exempt, m.network.Follows, m.dump.Siblings = g.Addresses, g.Follows, g.processes
 	if g.SharesNetwork {
 		m.network.Exempt = append(slices.Clip(g.Addresses), netip.AddrFrom4([4]byte{127, 0, 0, 1}), netip.IPv6Loopback())
 		m.dump.Group = g.processes
@@ -92,6 +97,28 @@ func (m *Migration) meet(ctx context.Context, at Meeting) error {
 		return fmt.Errorf("%w: another container of the group is not ready", errTryLonger)
 	}
 	return err
+}
+
+// stopInTurn stops a container. If others have waited in its unix listeners during an earlier attempt, they stop first,
+// and it gets a moment to accept their connections.
+func (f *freeze) stopInTurn(ctx context.Context, stop func() error) error {
+	const acceptTimeout = 250 * time.Millisecond
+	if f.group() == nil || f.try == 1 {
+		return stop()
+	}
+	if !afunix.WasBacklogged(f.dump) {
+		if err := stop(); err != nil {
+			return err
+		}
+		return f.meet(ctx, Meeting{f.try, StageClients})
+	}
+	err := f.meet(ctx, Meeting{f.try, StageClients})
+	for began := time.Now(); err == nil && time.Since(began) < acceptTimeout && afunix.IsBacklogged(f.dump); {
+		if !wait.Sleep(ctx, time.Millisecond) {
+			break
+		}
+	}
+	return cmp.Or(stop(), err)
 }
 
 // meetSeeded is called before and after each round. It holds a container's first round back until the files that it borrows have had theirs.

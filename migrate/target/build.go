@@ -73,7 +73,7 @@ func (s *Shell) build(ctx context.Context, m *image.Image) error {
 		return err
 	}
 	stdio.UseInherited(r, s.managed.streams)
-	r.Provided = s.managed.provided
+	r.Provided, r.Exchange = s.managed.provided, s.managed.Exchange
 	shells := s.builder.shells()
 	if err := errors.Join(lifecycle.Complete(ctx, r, shells, finished), r.Close()); err != nil {
 		s.plan.IPC = ipc.Made(r) // what was in the way is somebody else's

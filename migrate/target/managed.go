@@ -56,6 +56,9 @@ type Managed struct {
 	State func(context.Context, []byte) error
 	// Pager passes a request on to [Host.ServePager] of a process that outlives the caller. Only post-copy needs it.
 	Pager func(context.Context, PagerRequest) error
+	// Exchange offers descriptors to the other containers of a group, and returns duplicates of the wanted ones once they
+	// are offered. The descriptor -1 is only a signal. It is nil for a lone container.
+	Exchange func(ctx context.Context, give map[string]int, want []string) ([]int, error)
 }
 
 // managed is the state of a reservation for a workload. It is empty for a plain tree.

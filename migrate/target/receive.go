@@ -189,7 +189,7 @@ func (s *Shell) answerBarrier(ctx context.Context, round uint32) error {
 		if _, can := s.conn.(wire.LaneConn); can {
 			reply.Lanes = min(runtime.GOMAXPROCS(0), wire.MaxLanes)
 		}
-		reply.Compares, reply.Schema = true, image.BaseSchema()
+		reply.Compares, reply.Schema, reply.Siblings = true, image.BaseSchema(), s.managed.Exchange != nil
 		fallthrough
 	case wire.AskListeners:
 		reply.NoQueues = netsock.CanFillListeners() != nil

@@ -95,6 +95,8 @@ type Reply struct {
 	Lanes int `cbor:"lanes,omitempty"`
 	// Layers is set in the answer to AskLayers.
 	Layers bool `cbor:"layers,omitempty"`
+	// Siblings is set in the answer to AskFeatures if the destination restores an [image.Sibling].
+	Siblings bool `cbor:"siblings,omitempty"`
 	// Rekeys is set in a Welcome that accepts KindDatabases.
 	Rekeys bool `cbor:"rekeys,omitempty"`
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/pagurus-project/pagurus/agent/internal/engine"
 	"github.com/pagurus-project/pagurus/agent/internal/engine/group"
 	"github.com/pagurus-project/pagurus/agent/internal/engine/local"
+	"github.com/pagurus-project/pagurus/agent/internal/engine/worker"
 	"github.com/pagurus-project/pagurus/agent/internal/network/nat"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/storage"
@@ -33,6 +34,7 @@ type arrival struct {
 	managers *Managers
 	members  []*incoming
 	group    group.Incoming
+	mailbox  worker.Mailbox
 	provider sandbox.Provider // nil unless the members' manager is one
 
 	// These are zero after a recovery.
@@ -73,7 +75,7 @@ func (a *arrival) join() {
 		a.group.Members, a.group.Names, a.group.Order = append(a.group.Members, i), append(a.group.Names, i.plan.Instance.Name), append(a.group.Order, at)
 		if i.endpoints = endpointsOf(i.sandbox); len(a.members) > 1 {
 			i.meet = func(ctx context.Context, stage target.Stage) (bool, error) { return a.group.Meet(ctx, at, stage) }
-			i.left = func(ran engine.Ran) { a.group.Left(at, ran) }
+			i.left, i.mailbox = func(ran engine.Ran) { a.group.Left(at, ran) }, &a.mailbox
 		}
 	}
 	// Managers assign the lowest free address.
@@ -259,8 +261,9 @@ func (a *arrival) whole() engine.Incoming {
 func (a *arrival) PID() int { return a.whole().PID() }
 
 func (a *arrival) Receive(ctx context.Context, conn net.Conn, prepared func() error) error {
+	defer a.mailbox.Close()
 	return a.whole().Receive(ctx, conn, func() error {
-		if err := a.watch.Check(ctx); err != nil {
+		if err := cmp.Or(a.mailbox.Close(), a.watch.Check(ctx)); err != nil {
 			return err
 		}
 		return prepared()

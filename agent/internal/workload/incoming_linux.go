@@ -33,8 +33,9 @@ type incoming struct {
 	natErr    error // from creating the container's NAT entries
 
 	// These are nil unless it is in a group.
-	meet target.Meet
-	left func(engine.Ran)
+	meet    target.Meet
+	left    func(engine.Ran)
+	mailbox *worker.Mailbox
 
 	// These are zero after a recovery.
 	config       engine.TargetConfig
@@ -44,7 +45,7 @@ type incoming struct {
 }
 
 func (i *incoming) receiver() *worker.Receiver {
-	r := &worker.Receiver{View: &i.plan.View, Setup: worker.TargetSetup{Groups: i.managers.Groups, State: i.managers.State, Records: i.records(), NoFastPath: i.managers.NoFastPath}}
+	r := &worker.Receiver{View: &i.plan.View, Mailbox: i.mailbox, Setup: worker.TargetSetup{Groups: i.managers.Groups, State: i.managers.State, Records: i.records(), NoFastPath: i.managers.NoFastPath}}
 	r.Setup.Network, r.Setup.Readdressing, r.Setup.ARPIgnore = i.plan.Network, i.readdressing, i.plan.ARPIgnore
 	r.Meet, r.Setup.Grouped, r.Setup.Pod, r.Setup.Partial = i.meet, i.meet != nil, i.sandbox.IsPod(), i.partial
 	r.Arrive = func() error {

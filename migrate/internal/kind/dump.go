@@ -57,6 +57,8 @@ type TreeDump struct {
 	Borrowed func(path string) bool
 	// Group lists the processes of the other containers that migrate in the same freeze. It is nil unless one shares the tree's network.
 	Group func() ([]int, error)
+	// Siblings is Group in any network. It is nil unless the destination can restore the unix connections to them.
+	Siblings func() ([]int, error)
 	// Console is as in image.Workload.
 	Console int
 	// CarryLimits has those of control groups go along.

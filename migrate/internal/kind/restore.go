@@ -35,6 +35,8 @@ type TreeRestore struct {
 	NoteQueue func(name string) error
 	// AwaitMemory, if set, is called after the tree kinds. Until then, pages may still be arriving.
 	AwaitMemory func() error
+	// Exchange is as in target.Managed.
+	Exchange func(ctx context.Context, give map[string]int, want []string) ([]int, error)
 	// Open returns the agent's descriptor for a file of any kind, creating it on first use.
 	Open func(image.Index) (int, error)
 

@@ -61,7 +61,7 @@ var errRetry = errors.New("another attempt at the freeze")
 // Meet is source.Managed.Meet for one member.
 func (o *Outgoing) Meet(ctx context.Context, member int, m source.Meeting) (retry bool, err error) {
 	if m.Stage == source.StageRetry {
-		for _, stage := range []source.Stage{source.StageConverged, source.StageReady, source.StageStopped, source.StageDumped} {
+		for _, stage := range []source.Stage{source.StageConverged, source.StageReady, source.StageClients, source.StageStopped, source.StageDumped} {
 			o.barrier.cancel(errRetry, source.Meeting{Try: m.Try, Stage: stage})
 		}
 		return true, nil

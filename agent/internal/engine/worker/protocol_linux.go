@@ -50,7 +50,8 @@ const (
 	onCapture      method[none, []byte]                    = "capture"
 	onState        method[[]byte, none]                    = "state"
 	onPager        method[target.PagerRequest, none]       = "pager"
-	onLanes        method[int, []int]                      = "lanes" // returns descriptors of the agent
+	onLanes        method[int, []int]                      = "lanes"    // returns descriptors of the agent
+	onExchange     method[exchangeRequest, []int]          = "exchange" // likewise
 	onExpect       method[[]image.Tracked, []netip.Addr]   = "expect"
 )
 

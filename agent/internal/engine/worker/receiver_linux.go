@@ -27,8 +27,9 @@ type Receiver struct {
 	// State and Pager are as in [target.Managed]. Pager also gets the worker's PID.
 	State func(state []byte)
 	Pager func(worker int, r target.PagerRequest) error
-	// Meet is nil unless the container is in a group.
-	Meet target.Meet
+	// Meet and Mailbox are nil unless the container is in a group.
+	Meet    target.Meet
+	Mailbox *Mailbox
 }
 
 // TargetSetup describes an arriving workload. Paths are the host's.
@@ -91,6 +92,9 @@ func (i *incoming) reserve(ctx context.Context, req targetRequest) (r reservatio
 	serve(i.peer, onState, func(_ context.Context, state []byte) error { i.receiver.State(state); return nil })
 	serve(i.peer, onPager, func(_ context.Context, r target.PagerRequest) error { return i.receiver.Pager(pid, r) })
 	onTargetStage.handle(i.peer, i.receiver.Meet)
+	onExchange.handle(i.peer, func(ctx context.Context, r exchangeRequest) ([]int, error) {
+		return i.receiver.Mailbox.exchange(ctx, pid, r)
+	})
 	req.Setup, req.Common.Plan, req.Common.Advertise = i.receiver.Setup, i.plan.get(), hostnet.Advertised()
 	r, err = callReserve.call(ctx, i.peer, req)
 	i.reserved = err == nil && len(r.Blockers) == 0

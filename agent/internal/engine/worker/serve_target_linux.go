@@ -67,6 +67,9 @@ func (s *targetServer) create(ctx context.Context, host *target.Host, req target
 	managed := &target.Managed{Placeholder: req.Setup.Placeholder, Fresh: req.Setup.Fresh, Partial: req.Setup.Partial, Companions: req.Setup.Companions}
 	managed.State = func(ctx context.Context, state []byte) error { return notify(ctx, s.agent, onState, state) }
 	managed.Pager = func(ctx context.Context, r target.PagerRequest) error { return notify(ctx, s.agent, onPager, r) }
+	if s.setup.Grouped {
+		managed.Exchange = s.exchange
+	}
 	if inventory.Workload.Has("net") {
 		inventory.Addresses, inventory.Tracked = nil, nil
 	}

@@ -75,7 +75,7 @@ var dumpedSockets = kind.PerImage(func() *socketDump {
 
 // DumpUnix reads one, by fd, a descriptor of ours.
 func DumpUnix(d *kind.ProcessDump, o *kind.OpenFile, f *image.File, fd int, refuse func(what, hint string)) error {
-	state, err := unixsock.Look(uint32(o.Stat.Ino))
+	state, err := lookOwn(d.TreeDump, fd, uint32(o.Stat.Ino))
 	if errors.Is(err, fs.ErrNotExist) {
 		refuse("a unix socket in another network namespace", "make the program close it before the migration")
 		return nil
@@ -100,10 +100,14 @@ func DumpUnix(d *kind.ProcessDump, o *kind.OpenFile, f *image.File, fd int, refu
 	connected := s.Ended || state.Peer != 0
 	if state.HasPeer && state.Peer == 0 && !datagrams && state.Shutdown != shutReceive|shutSend {
 		d.AtLast(func() error {
-			if !waitsForTree(d.TreeDump, state.Inode) {
+			if waitsForTree(d.TreeDump, state.Inode) {
+				return nil
+			}
+			waits, err := awaitSibling(d.TreeDump, o)
+			if !waits {
 				d.Block(migrate.CodeOutsideEnd, "make the program close it before the migration", "%v (%s) is a connection that its peer has not accepted yet", o, o.Link)
 			}
-			return nil
+			return err
 		})
 		connected = false
 	}
@@ -113,7 +117,9 @@ func DumpUnix(d *kind.ProcessDump, o *kind.OpenFile, f *image.File, fd int, refu
 	if passes && d.Inspect {
 		d.Warn(migrate.CodeDescriptor, "if one of them blocks the migration, try again after the program has received it", "%s descriptors are in flight (SCM_RIGHTS) on %v; they can only be checked during the freeze", passed, o)
 	}
-	s.Backlog = int(state.Backlog)
+	if s.Backlog = int(state.Backlog); s.Listens && state.Waiting > 0 && !d.Inspect {
+		*backlogged(d) = append(*backlogged(d), state.Inode)
+	}
 	if err := dumpUnixFile(d, &s, fd, connected && !datagrams); err != nil {
 		return err
 	}

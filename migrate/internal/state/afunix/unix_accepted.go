@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"io/fs"
 
 	"golang.org/x/sys/unix"
 
@@ -64,6 +65,9 @@ func noteAccepted(d *kind.TreeDump, e *unixSocketFound) error {
 	}
 	if d.Inspect {
 		return nil // to try it could be in the program's way
+	}
+	if _, err := unixsock.Look(e.state.Inode); errors.Is(err, fs.ErrNotExist) {
+		return nil // a sibling has created it in another network namespace, where the tree cannot listen
 	}
 	// The program does not run: whether somebody has the name is tried.
 	err := tryUnix(s.Type, func(fd int) error {
@@ -189,10 +193,19 @@ func makeAccepted(r *kind.TreeRestore, listener int, all []image.Index) error {
 				return err
 			}
 		}
-		if err := listen(r, peerOf(seen), listener, unix.SOMAXCONN); err != nil {
+		server := peerOf(seen)
+		if s.Sibling != nil {
+			server = kind.Peer{UID: s.Sibling.UID, GID: s.Sibling.GID}
+		}
+		if err := listen(r, server, listener, unix.SOMAXCONN); err != nil {
 			return err
 		}
-		if err := connect(r, peerOf(s), client, listener, s.Name); err != nil {
+		if s.Sibling != nil {
+			err = connectAsSibling(allowed(r, peerOf(s)), client, listener)
+		} else {
+			err = connect(r, peerOf(s), client, listener, s.Name)
+		}
+		if err != nil {
 			return err
 		}
 		if restoredSockets(r).sockets[index], err = unixsock.Accept(listener, client); err != nil {

@@ -36,6 +36,12 @@ func isLogger(other *unixsock.State) bool {
 
 // connectOutside decides about a socket whose other end is not in the image.
 func connectOutside(d *kind.TreeDump, e unixSocketFound) error {
+	if d.Inspect && d.Siblings != nil { // the inventory may record no peer
+		d.Image.Sockets[e.index].Accepted = false
+	}
+	if found, err := connectSibling(d, e); found || err != nil {
+		return err
+	}
 	other, err := unixsock.Look(e.state.Peer)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -50,6 +56,10 @@ func connectOutside(d *kind.TreeDump, e unixSocketFound) error {
 	case mayBePassed(d, e.state.Peer):
 		dumpedSockets(d).loose = append(dumpedSockets(d).loose, e)
 		return nil
+	case policy != migrate.OutsideClose && d.Siblings != nil && !isHeldOutside(d, e.state.Peer):
+		if waits, err := awaitSibling(d, e.file); waits {
+			return err
+		}
 	}
 	s := &d.Image.Sockets[e.index]
 	what := fmt.Sprintf("%v (%s) is connected to a socket of another process%s", e.file, e.file.Link, ownerOf(d, e.state.Peer))

@@ -21,7 +21,7 @@ func HasQueue(m *image.Image, f *image.File) bool {
 		return false
 	}
 	s := &m.Sockets[f.Socket]
-	return s.Type == unix.SOCK_DGRAM || s.Peer != image.None || s.Ended
+	return s.Type == unix.SOCK_DGRAM || s.Peer != image.None || s.Ended || s.Sibling != nil
 }
 
 func ReadQueues(m *image.Image, all []kind.HeldFile) ([][]kind.PeekedMessage, error) {

@@ -19,17 +19,18 @@ import (
 // socketRestore holds unix sockets until the skeletons have them.
 type socketRestore struct {
 	sockets   map[image.Index]int
-	lostPeers map[image.Index]int // other ends that nobody holds, of sockets whose queue is not filled yet
+	lostPeers map[image.Index]int // other ends that the tree does not hold, of sockets whose queue is not filled yet
+	receivers map[image.Index]int // the sockets of siblings that datagram sockets send to
 	names     []Name
 }
 
 var restoredSockets = kind.PerRestore(func() *socketRestore {
-	return &socketRestore{sockets: make(map[image.Index]int), lostPeers: make(map[image.Index]int)}
+	return &socketRestore{sockets: make(map[image.Index]int), lostPeers: make(map[image.Index]int), receivers: make(map[image.Index]int)}
 })
 
 // Release implements [kind.Releaser].
 func (s *socketRestore) Release() (fds []int) {
-	return append(kind.Drain(s.sockets), kind.Drain(s.lostPeers)...)
+	return slices.Concat(kind.Drain(s.sockets), kind.Drain(s.lostPeers), kind.Drain(s.receivers))
 }
 
 // UseNames gives a restore the staged names to bind. Binding updates them in place.
@@ -51,16 +52,18 @@ func MakeUnixSockets(r *kind.TreeRestore) error {
 		s := &r.Image.Sockets[i]
 		make, what := makeSocket, string(s.Name)
 		switch {
-		case s.Peer != image.None && peerOf(s) != peerOf(&r.Image.Sockets[s.Peer]):
+		case connectsSibling(s) && !s.Sibling.Creates:
+			continue
+		case connectsSibling(s) && len(s.Name) > 0, s.Peer != image.None && peerOf(s) != peerOf(&r.Image.Sockets[s.Peer]):
 			make, what = makeConnection, "connection"
-		case s.Peer != image.None || s.Ended:
+		case s.Peer != image.None || s.Ended || connectsSibling(s):
 			make, what = makeSocketPair, "pair"
 		}
 		if err := make(r, i); err != nil {
 			return fmt.Errorf("creating unix socket %q: %w", what, err)
 		}
 	}
-	return nil
+	return shareSockets(r)
 }
 
 func peerOf(s *image.Socket) kind.Peer {
@@ -127,6 +130,9 @@ func FillUnixSockets(r *kind.TreeRestore) error {
 		if err := fillSocket(r, i); err != nil {
 			return fmt.Errorf("restoring the queue of a unix socket: %w", err)
 		}
+	}
+	if err := awaitFilled(r); err != nil {
+		return err
 	}
 	// All queues are filled before any end is shut down or connected: others can send
 	// nothing then, nor connect to it.
@@ -242,7 +248,7 @@ func makeSocketPair(r *kind.TreeRestore, index image.Index) error {
 // with an abstract one have been made.)
 func makeConnection(r *kind.TreeRestore, index image.Index) error {
 	s := &r.Image.Sockets[index]
-	if len(s.Name) == 0 || isAbstract(s.Name) {
+	if s.Sibling == nil && (len(s.Name) == 0 || isAbstract(s.Name)) {
 		index = s.Peer
 	}
 	return makeAcceptedOnce(r, []image.Index{index}, func(listener int) error { return nameSocket(r, index, listener) })
@@ -377,6 +383,8 @@ func finishSocket(r *kind.TreeRestore, index image.Index) error {
 		err = unixsock.ConnectTo(fd, fd)
 	case s.To != image.None:
 		err = unixsock.ConnectTo(fd, restoredSockets(r).sockets[s.To])
+	case s.Sibling != nil && s.Type == unix.SOCK_DGRAM:
+		err = unixsock.ConnectTo(fd, restoredSockets(r).receivers[index])
 	case len(s.ToName) > 0 && s.Type == unix.SOCK_DGRAM:
 		err = unixsock.Connect(fd, s.ToName)
 	}
@@ -386,7 +394,7 @@ func finishSocket(r *kind.TreeRestore, index image.Index) error {
 	if err != nil {
 		return err
 	}
-	if peer, lost := restoredSockets(r).lostPeers[index]; lost {
+	if peer, lost := restoredSockets(r).lostPeers[index]; lost && s.Sibling == nil {
 		delete(restoredSockets(r).lostPeers, index)
 		return unix.Close(peer)
 	}
