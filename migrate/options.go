@@ -131,6 +131,8 @@ type Options struct {
 	// FromPod and ToPod are the UIDs of a Kubernetes pod and of its replacement, which a check does not need. Only migrate-kube sets them.
 	FromPod string `json:"from_pod,omitempty"`
 	ToPod   string `json:"to_pod,omitempty"`
+	// PodVolumes are the persistent volumes of that pod that are copied; at most 100.
+	PodVolumes []PodVolume `json:"pod_volumes,omitempty"`
 	// Users, if there are any, are the only ones whose processes the tree may consist of, by all their ids; at most 100. Both hosts see to that.
 	// Unless root is among them, the destination gives the tree nothing that they could not have there, whatever the source says (package rights).
 	// The coordinators set those that a certificate is limited to.

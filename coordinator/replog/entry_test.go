@@ -31,7 +31,7 @@ var (
 		Strict: true, Rehearse: true, Verify: true, AllowDegraded: true, Accept: migrate.Consent{migrate.CodeLost}, WithAddresses: []netip.Addr{prefix.Addr()}, Stdio: "detach",
 		CarryFiles: migrate.CarryMissing, CarryDirectories: []string{"/srv"}, PIDs: migrate.PIDsPrivate, CarryLimits: true, IgnoreCPUFeatures: []string{"rtm"},
 		Syslog: migrate.OutsideRefuse, UnixSockets: migrate.OutsideClose, Users: []uint32{1000},
-		Workloads: []string{"unit/a.service"}, TransferBoot: true, FromPod: "a1", ToPod: "b2",
+		Workloads: []string{"unit/a.service"}, TransferBoot: true, FromPod: "a1", ToPod: "b2", PodVolumes: []migrate.PodVolume{{Name: "data", From: "pv-1", To: "pv-2"}},
 		DropConnections: true, With: []int{7}, LeaveDirectories: []string{"/home"}, SetAside: true,
 		Mode: migrate.ModeHybrid, AutoConverge: true, MaxThrottle: 90,
 	}
@@ -157,7 +157,7 @@ func withoutLaterOptions(o migrate.Options) migrate.Options {
 	o.DropConnections, o.With, o.LeaveDirectories, o.SetAside = false, nil, nil, false
 	o.Mode, o.AutoConverge, o.MaxThrottle = "", false, 0
 	o.IgnoreCPUFeatures, o.Workloads, o.TransferBoot = nil, nil, false
-	o.FromPod, o.ToPod, o.Accept = "", "", nil
+	o.FromPod, o.ToPod, o.PodVolumes, o.Accept = "", "", nil, nil
 	o.PIDs, o.CarryLimits, o.Syslog, o.UnixSockets, o.Users = "", false, "", "", nil
 	return o
 }

@@ -110,7 +110,7 @@ func (o *outgoing) describe(ctx context.Context) error {
 			return err
 		}
 		if comparer, ok := manager.(sandbox.Comparer); ok {
-			member.Settings, err = comparer.Settings(ctx, f)
+			member.Settings, err = comparer.Settings(ctx, f, member)
 		}
 		return err
 	})

@@ -105,7 +105,7 @@ func (i *incoming) check(ctx context.Context, manager string) error {
 		if member.DetachPlanned() != nil || member.Manager != manager || i.sandbox.Has("pid") && member.Detach() != nil || len(member.Networks) > 0 && i.sandbox.Network == nil {
 			return errors.New("the source sent an invalid configuration")
 		}
-		if r, o := member.Replacement, i.config.Options; r != nil && (r.From != o.FromPod || r.To != o.ToPod) || r == nil && o.ToPod != "" {
+		if r, o := member.Replacement, i.config.Options; r != nil && (r.From != o.FromPod || r.To != o.ToPod || !slices.Equal(r.Volumes, o.PodVolumes)) || r == nil && o.ToPod != "" {
 			return errors.New("the source has described another pod than the one that was requested")
 		}
 		main.Block(m.Check(ctx, member.Instance), checkBinds(member.Binds))
@@ -156,7 +156,7 @@ func (i *incoming) compare(ctx context.Context) error {
 		if f == nil {
 			return cmp.Or(err, fmt.Errorf("%s does not list container %s", m.Manager, m.Name))
 		}
-		here, err := comparer.Settings(ctx, f)
+		here, err := comparer.Settings(ctx, f, m)
 		if err != nil {
 			return err
 		}

@@ -143,7 +143,7 @@ func (m *migration) records() string {
 
 // engineOptions adapts the options to a workload, which always carries the files that the destination lacks.
 func engineOptions(o migrate.Options, w *image.Workload) migrate.Options {
-	o.CarryFiles, o.FromPod, o.ToPod = cmp.Or(o.CarryFiles, migrate.CarryMissing), "", ""
+	o.CarryFiles, o.FromPod, o.ToPod, o.PodVolumes = cmp.Or(o.CarryFiles, migrate.CarryMissing), "", "", nil
 	o.CarryDirectories, o.CarryLimits, o.PIDs = slices.Concat(w.Carried, o.CarryDirectories), false, migrate.PIDsHost
 	if w.Container() {
 		o.PIDs = migrate.PIDsPrivate

@@ -27,7 +27,7 @@ func (m *Managers) WatchPods(ctx context.Context, log *slog.Logger) {
 	}
 }
 
-// usePodVolumes has the first container's worker copy into the emptyDir volumes that the kubelet has created.
+// usePodVolumes has the first container's worker copy into the empty volumes that the kubelet has mounted.
 func (a *arrival) usePodVolumes() error {
 	first, main := a.members[0], a.members[0].sandbox.Main()
 	return first.update(func() error {

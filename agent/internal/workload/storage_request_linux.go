@@ -156,7 +156,7 @@ func managedPlaces(m *sandbox.Member, several bool) (all []storage.Managed) {
 			continue
 		case v.External:
 			place = storage.Managed{Name: place.Name, Class: migrate.DataStays, Reason: "not local, or read-only and large"}
-		case v.Path == "":
+		case v.Path == "" && m.Replacement == nil:
 			place.Reason = "a volume of a stopped service"
 		}
 		all = append(all, place)

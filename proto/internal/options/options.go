@@ -52,6 +52,13 @@ func Decode(m proto.Message) (o migrate.Options, err error) {
 	return o, nil
 }
 
+// A podVolume is either message of that name.
+type podVolume interface {
+	GetName() string
+	GetFrom() string
+	GetTo() string
+}
+
 // assign converts in either direction. An empty list stays nil.
 func assign(to, from reflect.Value) (err error) {
 	value := from.Interface()
@@ -60,6 +67,14 @@ func assign(to, from reflect.Value) (err error) {
 		value = durationpb.New(v)
 	case *durationpb.Duration:
 		value = v.AsDuration()
+	case migrate.PodVolume:
+		to.Set(reflect.New(to.Type().Elem()))
+		for f, field := range from.Fields() {
+			to.Elem().FieldByName(f.Name).Set(field)
+		}
+		return nil
+	case podVolume:
+		value = migrate.PodVolume{Name: v.GetName(), From: v.GetFrom(), To: v.GetTo()}
 	case netip.Addr:
 		value = v.String()
 	case string:

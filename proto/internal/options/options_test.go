@@ -24,6 +24,10 @@ func fill(t *testing.T, v reflect.Value, n int) {
 		v.Set(reflect.MakeSlice(v.Type(), 2, 2))
 		fill(t, v.Index(0), n)
 		fill(t, v.Index(1), n+100)
+	case v.Kind() == reflect.Struct:
+		for f, field := range v.Fields() {
+			fill(t, field, n+f.Index[0])
+		}
 	case v.Kind() == reflect.Bool:
 		v.SetBool(true)
 	case v.Kind() == reflect.String:

@@ -528,6 +528,7 @@ type Options struct {
 	LeaveDirectories  []string               `protobuf:"bytes,62,rep,name=leave_directories,json=leaveDirectories,proto3" json:"leave_directories,omitempty"`
 	SetAside          bool                   `protobuf:"varint,63,opt,name=set_aside,json=setAside,proto3" json:"set_aside,omitempty"`
 	Accept            []string               `protobuf:"bytes,64,rep,name=accept,proto3" json:"accept,omitempty"`
+	PodVolumes        []*PodVolume           `protobuf:"bytes,65,rep,name=pod_volumes,json=podVolumes,proto3" json:"pod_volumes,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -772,6 +773,73 @@ func (x *Options) GetAccept() []string {
 	return nil
 }
 
+func (x *Options) GetPodVolumes() []*PodVolume {
+	if x != nil {
+		return x.PodVolumes
+	}
+	return nil
+}
+
+type PodVolume struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	From          string                 `protobuf:"bytes,2,opt,name=from,proto3" json:"from,omitempty"`
+	To            string                 `protobuf:"bytes,3,opt,name=to,proto3" json:"to,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PodVolume) Reset() {
+	*x = PodVolume{}
+	mi := &file_migrate_v1_agent_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PodVolume) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PodVolume) ProtoMessage() {}
+
+func (x *PodVolume) ProtoReflect() protoreflect.Message {
+	mi := &file_migrate_v1_agent_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PodVolume.ProtoReflect.Descriptor instead.
+func (*PodVolume) Descriptor() ([]byte, []int) {
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *PodVolume) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *PodVolume) GetFrom() string {
+	if x != nil {
+		return x.From
+	}
+	return ""
+}
+
+func (x *PodVolume) GetTo() string {
+	if x != nil {
+		return x.To
+	}
+	return ""
+}
+
 type Process struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Pid           int32                  `protobuf:"varint,1,opt,name=pid,proto3" json:"pid,omitempty"`
@@ -794,7 +862,7 @@ type Process struct {
 
 func (x *Process) Reset() {
 	*x = Process{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[6]
+	mi := &file_migrate_v1_agent_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -806,7 +874,7 @@ func (x *Process) String() string {
 func (*Process) ProtoMessage() {}
 
 func (x *Process) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[6]
+	mi := &file_migrate_v1_agent_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -819,7 +887,7 @@ func (x *Process) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Process.ProtoReflect.Descriptor instead.
 func (*Process) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{6}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Process) GetPid() int32 {
@@ -930,7 +998,7 @@ type DescribeRequest struct {
 
 func (x *DescribeRequest) Reset() {
 	*x = DescribeRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[7]
+	mi := &file_migrate_v1_agent_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -942,7 +1010,7 @@ func (x *DescribeRequest) String() string {
 func (*DescribeRequest) ProtoMessage() {}
 
 func (x *DescribeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[7]
+	mi := &file_migrate_v1_agent_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -955,7 +1023,7 @@ func (x *DescribeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeRequest.ProtoReflect.Descriptor instead.
 func (*DescribeRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{7}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *DescribeRequest) GetCapabilities() bool {
@@ -985,7 +1053,7 @@ type DescribeResponse struct {
 
 func (x *DescribeResponse) Reset() {
 	*x = DescribeResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[8]
+	mi := &file_migrate_v1_agent_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -997,7 +1065,7 @@ func (x *DescribeResponse) String() string {
 func (*DescribeResponse) ProtoMessage() {}
 
 func (x *DescribeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[8]
+	mi := &file_migrate_v1_agent_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1010,7 +1078,7 @@ func (x *DescribeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DescribeResponse.ProtoReflect.Descriptor instead.
 func (*DescribeResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{8}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *DescribeResponse) GetHost() string {
@@ -1097,7 +1165,7 @@ type Capabilities struct {
 
 func (x *Capabilities) Reset() {
 	*x = Capabilities{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[9]
+	mi := &file_migrate_v1_agent_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1109,7 +1177,7 @@ func (x *Capabilities) String() string {
 func (*Capabilities) ProtoMessage() {}
 
 func (x *Capabilities) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[9]
+	mi := &file_migrate_v1_agent_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1122,7 +1190,7 @@ func (x *Capabilities) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Capabilities.ProtoReflect.Descriptor instead.
 func (*Capabilities) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{9}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Capabilities) GetCpuVendor() string {
@@ -1169,7 +1237,7 @@ type ListProcessesRequest struct {
 
 func (x *ListProcessesRequest) Reset() {
 	*x = ListProcessesRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[10]
+	mi := &file_migrate_v1_agent_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1181,7 +1249,7 @@ func (x *ListProcessesRequest) String() string {
 func (*ListProcessesRequest) ProtoMessage() {}
 
 func (x *ListProcessesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[10]
+	mi := &file_migrate_v1_agent_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1194,7 +1262,7 @@ func (x *ListProcessesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListProcessesRequest.ProtoReflect.Descriptor instead.
 func (*ListProcessesRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{10}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *ListProcessesRequest) GetSurvey() *SurveyRequest {
@@ -1215,7 +1283,7 @@ type ListProcessesResponse struct {
 
 func (x *ListProcessesResponse) Reset() {
 	*x = ListProcessesResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[11]
+	mi := &file_migrate_v1_agent_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1227,7 +1295,7 @@ func (x *ListProcessesResponse) String() string {
 func (*ListProcessesResponse) ProtoMessage() {}
 
 func (x *ListProcessesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[11]
+	mi := &file_migrate_v1_agent_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1240,7 +1308,7 @@ func (x *ListProcessesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListProcessesResponse.ProtoReflect.Descriptor instead.
 func (*ListProcessesResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{11}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *ListProcessesResponse) GetProcesses() []*Process {
@@ -1275,7 +1343,7 @@ type SurveyRequest struct {
 
 func (x *SurveyRequest) Reset() {
 	*x = SurveyRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[12]
+	mi := &file_migrate_v1_agent_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1287,7 +1355,7 @@ func (x *SurveyRequest) String() string {
 func (*SurveyRequest) ProtoMessage() {}
 
 func (x *SurveyRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[12]
+	mi := &file_migrate_v1_agent_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1300,7 +1368,7 @@ func (x *SurveyRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SurveyRequest.ProtoReflect.Descriptor instead.
 func (*SurveyRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{12}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *SurveyRequest) GetAddresses() []string {
@@ -1349,7 +1417,7 @@ type Survey struct {
 
 func (x *Survey) Reset() {
 	*x = Survey{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[13]
+	mi := &file_migrate_v1_agent_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1361,7 +1429,7 @@ func (x *Survey) String() string {
 func (*Survey) ProtoMessage() {}
 
 func (x *Survey) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[13]
+	mi := &file_migrate_v1_agent_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1374,7 +1442,7 @@ func (x *Survey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Survey.ProtoReflect.Descriptor instead.
 func (*Survey) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{13}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Survey) GetUses() []*ProcessUse {
@@ -1410,7 +1478,7 @@ type ProcessUse struct {
 
 func (x *ProcessUse) Reset() {
 	*x = ProcessUse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[14]
+	mi := &file_migrate_v1_agent_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1422,7 +1490,7 @@ func (x *ProcessUse) String() string {
 func (*ProcessUse) ProtoMessage() {}
 
 func (x *ProcessUse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[14]
+	mi := &file_migrate_v1_agent_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1435,7 +1503,7 @@ func (x *ProcessUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProcessUse.ProtoReflect.Descriptor instead.
 func (*ProcessUse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{14}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *ProcessUse) GetPid() int32 {
@@ -1497,7 +1565,7 @@ type AddressUse struct {
 
 func (x *AddressUse) Reset() {
 	*x = AddressUse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[15]
+	mi := &file_migrate_v1_agent_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1509,7 +1577,7 @@ func (x *AddressUse) String() string {
 func (*AddressUse) ProtoMessage() {}
 
 func (x *AddressUse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[15]
+	mi := &file_migrate_v1_agent_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1522,7 +1590,7 @@ func (x *AddressUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddressUse.ProtoReflect.Descriptor instead.
 func (*AddressUse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{15}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *AddressUse) GetAddress() string {
@@ -1551,7 +1619,7 @@ type BootStart struct {
 
 func (x *BootStart) Reset() {
 	*x = BootStart{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[16]
+	mi := &file_migrate_v1_agent_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1563,7 +1631,7 @@ func (x *BootStart) String() string {
 func (*BootStart) ProtoMessage() {}
 
 func (x *BootStart) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[16]
+	mi := &file_migrate_v1_agent_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1576,7 +1644,7 @@ func (x *BootStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use BootStart.ProtoReflect.Descriptor instead.
 func (*BootStart) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{16}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *BootStart) GetWorkload() string {
@@ -1610,7 +1678,7 @@ type MeasureLoadRequest struct {
 
 func (x *MeasureLoadRequest) Reset() {
 	*x = MeasureLoadRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[17]
+	mi := &file_migrate_v1_agent_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1622,7 +1690,7 @@ func (x *MeasureLoadRequest) String() string {
 func (*MeasureLoadRequest) ProtoMessage() {}
 
 func (x *MeasureLoadRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[17]
+	mi := &file_migrate_v1_agent_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1635,7 +1703,7 @@ func (x *MeasureLoadRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MeasureLoadRequest.ProtoReflect.Descriptor instead.
 func (*MeasureLoadRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{17}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *MeasureLoadRequest) GetWindow() *durationpb.Duration {
@@ -1662,7 +1730,7 @@ type MeasureLoadResponse struct {
 
 func (x *MeasureLoadResponse) Reset() {
 	*x = MeasureLoadResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[18]
+	mi := &file_migrate_v1_agent_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1674,7 +1742,7 @@ func (x *MeasureLoadResponse) String() string {
 func (*MeasureLoadResponse) ProtoMessage() {}
 
 func (x *MeasureLoadResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[18]
+	mi := &file_migrate_v1_agent_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1687,7 +1755,7 @@ func (x *MeasureLoadResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use MeasureLoadResponse.ProtoReflect.Descriptor instead.
 func (*MeasureLoadResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{18}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *MeasureLoadResponse) GetCpus() uint32 {
@@ -1745,7 +1813,7 @@ type Pressure struct {
 
 func (x *Pressure) Reset() {
 	*x = Pressure{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[19]
+	mi := &file_migrate_v1_agent_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1757,7 +1825,7 @@ func (x *Pressure) String() string {
 func (*Pressure) ProtoMessage() {}
 
 func (x *Pressure) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[19]
+	mi := &file_migrate_v1_agent_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1770,7 +1838,7 @@ func (x *Pressure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pressure.ProtoReflect.Descriptor instead.
 func (*Pressure) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{19}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Pressure) GetCpu() float64 {
@@ -1807,7 +1875,7 @@ type ProcessLoad struct {
 
 func (x *ProcessLoad) Reset() {
 	*x = ProcessLoad{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[20]
+	mi := &file_migrate_v1_agent_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1819,7 +1887,7 @@ func (x *ProcessLoad) String() string {
 func (*ProcessLoad) ProtoMessage() {}
 
 func (x *ProcessLoad) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[20]
+	mi := &file_migrate_v1_agent_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1832,7 +1900,7 @@ func (x *ProcessLoad) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ProcessLoad.ProtoReflect.Descriptor instead.
 func (*ProcessLoad) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{20}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *ProcessLoad) GetProcess() *Process {
@@ -1872,7 +1940,7 @@ type InspectRequest struct {
 
 func (x *InspectRequest) Reset() {
 	*x = InspectRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[21]
+	mi := &file_migrate_v1_agent_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1884,7 +1952,7 @@ func (x *InspectRequest) String() string {
 func (*InspectRequest) ProtoMessage() {}
 
 func (x *InspectRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[21]
+	mi := &file_migrate_v1_agent_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1897,7 +1965,7 @@ func (x *InspectRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InspectRequest.ProtoReflect.Descriptor instead.
 func (*InspectRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{21}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *InspectRequest) GetRef() *Ref {
@@ -1971,7 +2039,7 @@ type InspectResponse struct {
 
 func (x *InspectResponse) Reset() {
 	*x = InspectResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[22]
+	mi := &file_migrate_v1_agent_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1983,7 +2051,7 @@ func (x *InspectResponse) String() string {
 func (*InspectResponse) ProtoMessage() {}
 
 func (x *InspectResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[22]
+	mi := &file_migrate_v1_agent_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1996,7 +2064,7 @@ func (x *InspectResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InspectResponse.ProtoReflect.Descriptor instead.
 func (*InspectResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{22}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *InspectResponse) GetTree() []*Process {
@@ -2126,7 +2194,7 @@ type DataPlace struct {
 
 func (x *DataPlace) Reset() {
 	*x = DataPlace{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[23]
+	mi := &file_migrate_v1_agent_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2138,7 +2206,7 @@ func (x *DataPlace) String() string {
 func (*DataPlace) ProtoMessage() {}
 
 func (x *DataPlace) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[23]
+	mi := &file_migrate_v1_agent_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2151,7 +2219,7 @@ func (x *DataPlace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DataPlace.ProtoReflect.Descriptor instead.
 func (*DataPlace) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{23}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *DataPlace) GetPath() string {
@@ -2209,7 +2277,7 @@ type NetworkUse struct {
 
 func (x *NetworkUse) Reset() {
 	*x = NetworkUse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[24]
+	mi := &file_migrate_v1_agent_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2221,7 +2289,7 @@ func (x *NetworkUse) String() string {
 func (*NetworkUse) ProtoMessage() {}
 
 func (x *NetworkUse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[24]
+	mi := &file_migrate_v1_agent_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2234,7 +2302,7 @@ func (x *NetworkUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NetworkUse.ProtoReflect.Descriptor instead.
 func (*NetworkUse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{24}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *NetworkUse) GetForwarded() []*Connection {
@@ -2269,7 +2337,7 @@ type ReserveRequest struct {
 
 func (x *ReserveRequest) Reset() {
 	*x = ReserveRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[25]
+	mi := &file_migrate_v1_agent_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2281,7 +2349,7 @@ func (x *ReserveRequest) String() string {
 func (*ReserveRequest) ProtoMessage() {}
 
 func (x *ReserveRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[25]
+	mi := &file_migrate_v1_agent_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2294,7 +2362,7 @@ func (x *ReserveRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReserveRequest.ProtoReflect.Descriptor instead.
 func (*ReserveRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{25}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *ReserveRequest) GetRef() *Ref {
@@ -2363,7 +2431,7 @@ type ReserveResponse struct {
 
 func (x *ReserveResponse) Reset() {
 	*x = ReserveResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[26]
+	mi := &file_migrate_v1_agent_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2375,7 +2443,7 @@ func (x *ReserveResponse) String() string {
 func (*ReserveResponse) ProtoMessage() {}
 
 func (x *ReserveResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[26]
+	mi := &file_migrate_v1_agent_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2388,7 +2456,7 @@ func (x *ReserveResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReserveResponse.ProtoReflect.Descriptor instead.
 func (*ReserveResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{26}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *ReserveResponse) GetBlockers() []*Finding {
@@ -2453,7 +2521,7 @@ type StartRequest struct {
 
 func (x *StartRequest) Reset() {
 	*x = StartRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[27]
+	mi := &file_migrate_v1_agent_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2465,7 +2533,7 @@ func (x *StartRequest) String() string {
 func (*StartRequest) ProtoMessage() {}
 
 func (x *StartRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[27]
+	mi := &file_migrate_v1_agent_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2478,7 +2546,7 @@ func (x *StartRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartRequest.ProtoReflect.Descriptor instead.
 func (*StartRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{27}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *StartRequest) GetRef() *Ref {
@@ -2552,7 +2620,7 @@ type StartResponse struct {
 
 func (x *StartResponse) Reset() {
 	*x = StartResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[28]
+	mi := &file_migrate_v1_agent_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2564,7 +2632,7 @@ func (x *StartResponse) String() string {
 func (*StartResponse) ProtoMessage() {}
 
 func (x *StartResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[28]
+	mi := &file_migrate_v1_agent_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2577,7 +2645,7 @@ func (x *StartResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StartResponse.ProtoReflect.Descriptor instead.
 func (*StartResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{28}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{29}
 }
 
 type FreezeRequest struct {
@@ -2596,7 +2664,7 @@ type FreezeRequest struct {
 
 func (x *FreezeRequest) Reset() {
 	*x = FreezeRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[29]
+	mi := &file_migrate_v1_agent_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2608,7 +2676,7 @@ func (x *FreezeRequest) String() string {
 func (*FreezeRequest) ProtoMessage() {}
 
 func (x *FreezeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[29]
+	mi := &file_migrate_v1_agent_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2621,7 +2689,7 @@ func (x *FreezeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FreezeRequest.ProtoReflect.Descriptor instead.
 func (*FreezeRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{29}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *FreezeRequest) GetRef() *Ref {
@@ -2662,7 +2730,7 @@ type FreezeResponse struct {
 
 func (x *FreezeResponse) Reset() {
 	*x = FreezeResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[30]
+	mi := &file_migrate_v1_agent_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2674,7 +2742,7 @@ func (x *FreezeResponse) String() string {
 func (*FreezeResponse) ProtoMessage() {}
 
 func (x *FreezeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[30]
+	mi := &file_migrate_v1_agent_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2687,7 +2755,7 @@ func (x *FreezeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FreezeResponse.ProtoReflect.Descriptor instead.
 func (*FreezeResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{30}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *FreezeResponse) GetDetour() bool {
@@ -2712,7 +2780,7 @@ type RunHookRequest struct {
 
 func (x *RunHookRequest) Reset() {
 	*x = RunHookRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[31]
+	mi := &file_migrate_v1_agent_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2724,7 +2792,7 @@ func (x *RunHookRequest) String() string {
 func (*RunHookRequest) ProtoMessage() {}
 
 func (x *RunHookRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[31]
+	mi := &file_migrate_v1_agent_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2737,7 +2805,7 @@ func (x *RunHookRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunHookRequest.ProtoReflect.Descriptor instead.
 func (*RunHookRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{31}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *RunHookRequest) GetProgram() string {
@@ -2778,7 +2846,7 @@ type RunHookResponse struct {
 
 func (x *RunHookResponse) Reset() {
 	*x = RunHookResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[32]
+	mi := &file_migrate_v1_agent_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2790,7 +2858,7 @@ func (x *RunHookResponse) String() string {
 func (*RunHookResponse) ProtoMessage() {}
 
 func (x *RunHookResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[32]
+	mi := &file_migrate_v1_agent_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2803,7 +2871,7 @@ func (x *RunHookResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunHookResponse.ProtoReflect.Descriptor instead.
 func (*RunHookResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{32}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *RunHookResponse) GetVetoed() bool {
@@ -2839,7 +2907,7 @@ type DecideRequest struct {
 
 func (x *DecideRequest) Reset() {
 	*x = DecideRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[33]
+	mi := &file_migrate_v1_agent_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2851,7 +2919,7 @@ func (x *DecideRequest) String() string {
 func (*DecideRequest) ProtoMessage() {}
 
 func (x *DecideRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[33]
+	mi := &file_migrate_v1_agent_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2864,7 +2932,7 @@ func (x *DecideRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideRequest.ProtoReflect.Descriptor instead.
 func (*DecideRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{33}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *DecideRequest) GetRef() *Ref {
@@ -2939,7 +3007,7 @@ type DecideResponse struct {
 
 func (x *DecideResponse) Reset() {
 	*x = DecideResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[34]
+	mi := &file_migrate_v1_agent_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2951,7 +3019,7 @@ func (x *DecideResponse) String() string {
 func (*DecideResponse) ProtoMessage() {}
 
 func (x *DecideResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[34]
+	mi := &file_migrate_v1_agent_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2964,7 +3032,7 @@ func (x *DecideResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecideResponse.ProtoReflect.Descriptor instead.
 func (*DecideResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{34}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *DecideResponse) GetOutcome() Outcome {
@@ -3042,7 +3110,7 @@ type PostCopy struct {
 
 func (x *PostCopy) Reset() {
 	*x = PostCopy{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[35]
+	mi := &file_migrate_v1_agent_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3054,7 +3122,7 @@ func (x *PostCopy) String() string {
 func (*PostCopy) ProtoMessage() {}
 
 func (x *PostCopy) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[35]
+	mi := &file_migrate_v1_agent_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3067,7 +3135,7 @@ func (x *PostCopy) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PostCopy.ProtoReflect.Descriptor instead.
 func (*PostCopy) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{35}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *PostCopy) GetMissingPages() uint64 {
@@ -3131,7 +3199,7 @@ type DisposeRequest struct {
 
 func (x *DisposeRequest) Reset() {
 	*x = DisposeRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[36]
+	mi := &file_migrate_v1_agent_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3143,7 +3211,7 @@ func (x *DisposeRequest) String() string {
 func (*DisposeRequest) ProtoMessage() {}
 
 func (x *DisposeRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[36]
+	mi := &file_migrate_v1_agent_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3156,7 +3224,7 @@ func (x *DisposeRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisposeRequest.ProtoReflect.Descriptor instead.
 func (*DisposeRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{36}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *DisposeRequest) GetRef() *Ref {
@@ -3192,7 +3260,7 @@ type DisposeResponse struct {
 
 func (x *DisposeResponse) Reset() {
 	*x = DisposeResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[37]
+	mi := &file_migrate_v1_agent_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3204,7 +3272,7 @@ func (x *DisposeResponse) String() string {
 func (*DisposeResponse) ProtoMessage() {}
 
 func (x *DisposeResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[37]
+	mi := &file_migrate_v1_agent_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3217,7 +3285,7 @@ func (x *DisposeResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DisposeResponse.ProtoReflect.Descriptor instead.
 func (*DisposeResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{37}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *DisposeResponse) GetLost() string {
@@ -3243,7 +3311,7 @@ type ForgetRequest struct {
 
 func (x *ForgetRequest) Reset() {
 	*x = ForgetRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[38]
+	mi := &file_migrate_v1_agent_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3255,7 +3323,7 @@ func (x *ForgetRequest) String() string {
 func (*ForgetRequest) ProtoMessage() {}
 
 func (x *ForgetRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[38]
+	mi := &file_migrate_v1_agent_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3268,7 +3336,7 @@ func (x *ForgetRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetRequest.ProtoReflect.Descriptor instead.
 func (*ForgetRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{38}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *ForgetRequest) GetRef() *Ref {
@@ -3286,7 +3354,7 @@ type ForgetResponse struct {
 
 func (x *ForgetResponse) Reset() {
 	*x = ForgetResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[39]
+	mi := &file_migrate_v1_agent_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3298,7 +3366,7 @@ func (x *ForgetResponse) String() string {
 func (*ForgetResponse) ProtoMessage() {}
 
 func (x *ForgetResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[39]
+	mi := &file_migrate_v1_agent_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3311,7 +3379,7 @@ func (x *ForgetResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ForgetResponse.ProtoReflect.Descriptor instead.
 func (*ForgetResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{39}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{40}
 }
 
 type Round struct {
@@ -3329,7 +3397,7 @@ type Round struct {
 
 func (x *Round) Reset() {
 	*x = Round{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[40]
+	mi := &file_migrate_v1_agent_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3341,7 +3409,7 @@ func (x *Round) String() string {
 func (*Round) ProtoMessage() {}
 
 func (x *Round) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[40]
+	mi := &file_migrate_v1_agent_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3354,7 +3422,7 @@ func (x *Round) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Round.ProtoReflect.Descriptor instead.
 func (*Round) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{40}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Round) GetN() uint32 {
@@ -3428,7 +3496,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[41]
+	mi := &file_migrate_v1_agent_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3440,7 +3508,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[41]
+	mi := &file_migrate_v1_agent_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3453,7 +3521,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{41}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Progress) GetRound() uint32 {
@@ -3558,7 +3626,7 @@ type Converged struct {
 
 func (x *Converged) Reset() {
 	*x = Converged{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[42]
+	mi := &file_migrate_v1_agent_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3570,7 +3638,7 @@ func (x *Converged) String() string {
 func (*Converged) ProtoMessage() {}
 
 func (x *Converged) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[42]
+	mi := &file_migrate_v1_agent_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3583,7 +3651,7 @@ func (x *Converged) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Converged.ProtoReflect.Descriptor instead.
 func (*Converged) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{42}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Converged) GetEstimateMs() float64 {
@@ -3602,7 +3670,7 @@ type Frozen struct {
 
 func (x *Frozen) Reset() {
 	*x = Frozen{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[43]
+	mi := &file_migrate_v1_agent_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3614,7 +3682,7 @@ func (x *Frozen) String() string {
 func (*Frozen) ProtoMessage() {}
 
 func (x *Frozen) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[43]
+	mi := &file_migrate_v1_agent_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3627,7 +3695,7 @@ func (x *Frozen) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Frozen.ProtoReflect.Descriptor instead.
 func (*Frozen) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{43}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{44}
 }
 
 // The destination has built everything and could resume it.
@@ -3639,7 +3707,7 @@ type Prepared struct {
 
 func (x *Prepared) Reset() {
 	*x = Prepared{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[44]
+	mi := &file_migrate_v1_agent_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3651,7 +3719,7 @@ func (x *Prepared) String() string {
 func (*Prepared) ProtoMessage() {}
 
 func (x *Prepared) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[44]
+	mi := &file_migrate_v1_agent_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3664,7 +3732,7 @@ func (x *Prepared) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Prepared.ProtoReflect.Descriptor instead.
 func (*Prepared) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{44}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{45}
 }
 
 // The source will not resume without the log's word. Carries what the source
@@ -3684,7 +3752,7 @@ type Promised struct {
 
 func (x *Promised) Reset() {
 	*x = Promised{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[45]
+	mi := &file_migrate_v1_agent_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3696,7 +3764,7 @@ func (x *Promised) String() string {
 func (*Promised) ProtoMessage() {}
 
 func (x *Promised) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[45]
+	mi := &file_migrate_v1_agent_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3709,7 +3777,7 @@ func (x *Promised) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Promised.ProtoReflect.Descriptor instead.
 func (*Promised) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{45}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Promised) GetRounds() []*Round {
@@ -3765,7 +3833,7 @@ type Ended struct {
 
 func (x *Ended) Reset() {
 	*x = Ended{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[46]
+	mi := &file_migrate_v1_agent_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3777,7 +3845,7 @@ func (x *Ended) String() string {
 func (*Ended) ProtoMessage() {}
 
 func (x *Ended) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[46]
+	mi := &file_migrate_v1_agent_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3790,7 +3858,7 @@ func (x *Ended) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ended.ProtoReflect.Descriptor instead.
 func (*Ended) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{46}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Ended) GetRehearsed() bool {
@@ -3854,7 +3922,7 @@ type ReportRequest struct {
 
 func (x *ReportRequest) Reset() {
 	*x = ReportRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[47]
+	mi := &file_migrate_v1_agent_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3866,7 +3934,7 @@ func (x *ReportRequest) String() string {
 func (*ReportRequest) ProtoMessage() {}
 
 func (x *ReportRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[47]
+	mi := &file_migrate_v1_agent_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3879,7 +3947,7 @@ func (x *ReportRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportRequest.ProtoReflect.Descriptor instead.
 func (*ReportRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{47}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *ReportRequest) GetRef() *Ref {
@@ -4009,7 +4077,7 @@ type ReportResponse struct {
 
 func (x *ReportResponse) Reset() {
 	*x = ReportResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[48]
+	mi := &file_migrate_v1_agent_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4021,7 +4089,7 @@ func (x *ReportResponse) String() string {
 func (*ReportResponse) ProtoMessage() {}
 
 func (x *ReportResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[48]
+	mi := &file_migrate_v1_agent_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4034,7 +4102,7 @@ func (x *ReportResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ReportResponse.ProtoReflect.Descriptor instead.
 func (*ReportResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{48}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *ReportResponse) GetDecision() Decision {
@@ -4068,7 +4136,7 @@ type DecisionRequest struct {
 
 func (x *DecisionRequest) Reset() {
 	*x = DecisionRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[49]
+	mi := &file_migrate_v1_agent_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4080,7 +4148,7 @@ func (x *DecisionRequest) String() string {
 func (*DecisionRequest) ProtoMessage() {}
 
 func (x *DecisionRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[49]
+	mi := &file_migrate_v1_agent_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4093,7 +4161,7 @@ func (x *DecisionRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecisionRequest.ProtoReflect.Descriptor instead.
 func (*DecisionRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{49}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *DecisionRequest) GetRef() *Ref {
@@ -4128,7 +4196,7 @@ type DecisionResponse struct {
 
 func (x *DecisionResponse) Reset() {
 	*x = DecisionResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[50]
+	mi := &file_migrate_v1_agent_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4140,7 +4208,7 @@ func (x *DecisionResponse) String() string {
 func (*DecisionResponse) ProtoMessage() {}
 
 func (x *DecisionResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[50]
+	mi := &file_migrate_v1_agent_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4153,7 +4221,7 @@ func (x *DecisionResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use DecisionResponse.ProtoReflect.Descriptor instead.
 func (*DecisionResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{50}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *DecisionResponse) GetDecision() Decision {
@@ -4215,7 +4283,7 @@ type CheckAddressRequest struct {
 
 func (x *CheckAddressRequest) Reset() {
 	*x = CheckAddressRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[51]
+	mi := &file_migrate_v1_agent_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4227,7 +4295,7 @@ func (x *CheckAddressRequest) String() string {
 func (*CheckAddressRequest) ProtoMessage() {}
 
 func (x *CheckAddressRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[51]
+	mi := &file_migrate_v1_agent_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4240,7 +4308,7 @@ func (x *CheckAddressRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckAddressRequest.ProtoReflect.Descriptor instead.
 func (*CheckAddressRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{51}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *CheckAddressRequest) GetPrefix() string {
@@ -4258,7 +4326,7 @@ type CheckAddressResponse struct {
 
 func (x *CheckAddressResponse) Reset() {
 	*x = CheckAddressResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[52]
+	mi := &file_migrate_v1_agent_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4270,7 +4338,7 @@ func (x *CheckAddressResponse) String() string {
 func (*CheckAddressResponse) ProtoMessage() {}
 
 func (x *CheckAddressResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[52]
+	mi := &file_migrate_v1_agent_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4283,7 +4351,7 @@ func (x *CheckAddressResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CheckAddressResponse.ProtoReflect.Descriptor instead.
 func (*CheckAddressResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{52}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{53}
 }
 
 type SetAddressesRequest struct {
@@ -4301,7 +4369,7 @@ type SetAddressesRequest struct {
 
 func (x *SetAddressesRequest) Reset() {
 	*x = SetAddressesRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[53]
+	mi := &file_migrate_v1_agent_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4313,7 +4381,7 @@ func (x *SetAddressesRequest) String() string {
 func (*SetAddressesRequest) ProtoMessage() {}
 
 func (x *SetAddressesRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[53]
+	mi := &file_migrate_v1_agent_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4326,7 +4394,7 @@ func (x *SetAddressesRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAddressesRequest.ProtoReflect.Descriptor instead.
 func (*SetAddressesRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{53}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *SetAddressesRequest) GetIndex() uint64 {
@@ -4360,7 +4428,7 @@ type SetAddressesResponse struct {
 
 func (x *SetAddressesResponse) Reset() {
 	*x = SetAddressesResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[54]
+	mi := &file_migrate_v1_agent_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4372,7 +4440,7 @@ func (x *SetAddressesResponse) String() string {
 func (*SetAddressesResponse) ProtoMessage() {}
 
 func (x *SetAddressesResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[54]
+	mi := &file_migrate_v1_agent_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4385,7 +4453,7 @@ func (x *SetAddressesResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SetAddressesResponse.ProtoReflect.Descriptor instead.
 func (*SetAddressesResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{54}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *SetAddressesResponse) GetFailures() []*AddressFailure {
@@ -4406,7 +4474,7 @@ type Connection struct {
 
 func (x *Connection) Reset() {
 	*x = Connection{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[55]
+	mi := &file_migrate_v1_agent_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4418,7 +4486,7 @@ func (x *Connection) String() string {
 func (*Connection) ProtoMessage() {}
 
 func (x *Connection) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[55]
+	mi := &file_migrate_v1_agent_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4431,7 +4499,7 @@ func (x *Connection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Connection.ProtoReflect.Descriptor instead.
 func (*Connection) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{55}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *Connection) GetLocal() string {
@@ -4456,7 +4524,7 @@ type ListGuestsRequest struct {
 
 func (x *ListGuestsRequest) Reset() {
 	*x = ListGuestsRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[56]
+	mi := &file_migrate_v1_agent_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4468,7 +4536,7 @@ func (x *ListGuestsRequest) String() string {
 func (*ListGuestsRequest) ProtoMessage() {}
 
 func (x *ListGuestsRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[56]
+	mi := &file_migrate_v1_agent_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4481,7 +4549,7 @@ func (x *ListGuestsRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGuestsRequest.ProtoReflect.Descriptor instead.
 func (*ListGuestsRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{56}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{57}
 }
 
 type ListGuestsResponse struct {
@@ -4498,7 +4566,7 @@ type ListGuestsResponse struct {
 
 func (x *ListGuestsResponse) Reset() {
 	*x = ListGuestsResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[57]
+	mi := &file_migrate_v1_agent_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4510,7 +4578,7 @@ func (x *ListGuestsResponse) String() string {
 func (*ListGuestsResponse) ProtoMessage() {}
 
 func (x *ListGuestsResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[57]
+	mi := &file_migrate_v1_agent_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4523,7 +4591,7 @@ func (x *ListGuestsResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ListGuestsResponse.ProtoReflect.Descriptor instead.
 func (*ListGuestsResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{57}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ListGuestsResponse) GetPassed() []*Passed {
@@ -4567,7 +4635,7 @@ type Relayed struct {
 
 func (x *Relayed) Reset() {
 	*x = Relayed{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[58]
+	mi := &file_migrate_v1_agent_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4579,7 +4647,7 @@ func (x *Relayed) String() string {
 func (*Relayed) ProtoMessage() {}
 
 func (x *Relayed) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[58]
+	mi := &file_migrate_v1_agent_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4592,7 +4660,7 @@ func (x *Relayed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Relayed.ProtoReflect.Descriptor instead.
 func (*Relayed) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{58}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *Relayed) GetMigration() string {
@@ -4629,7 +4697,7 @@ type Passed struct {
 
 func (x *Passed) Reset() {
 	*x = Passed{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[59]
+	mi := &file_migrate_v1_agent_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4641,7 +4709,7 @@ func (x *Passed) String() string {
 func (*Passed) ProtoMessage() {}
 
 func (x *Passed) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[59]
+	mi := &file_migrate_v1_agent_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4654,7 +4722,7 @@ func (x *Passed) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Passed.ProtoReflect.Descriptor instead.
 func (*Passed) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{59}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *Passed) GetMigration() string {
@@ -4689,7 +4757,7 @@ type PassOnRequest struct {
 
 func (x *PassOnRequest) Reset() {
 	*x = PassOnRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[60]
+	mi := &file_migrate_v1_agent_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4701,7 +4769,7 @@ func (x *PassOnRequest) String() string {
 func (*PassOnRequest) ProtoMessage() {}
 
 func (x *PassOnRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[60]
+	mi := &file_migrate_v1_agent_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4714,7 +4782,7 @@ func (x *PassOnRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PassOnRequest.ProtoReflect.Descriptor instead.
 func (*PassOnRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{60}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *PassOnRequest) GetConnections() []*Connection {
@@ -4739,7 +4807,7 @@ type PassOnResponse struct {
 
 func (x *PassOnResponse) Reset() {
 	*x = PassOnResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[61]
+	mi := &file_migrate_v1_agent_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4751,7 +4819,7 @@ func (x *PassOnResponse) String() string {
 func (*PassOnResponse) ProtoMessage() {}
 
 func (x *PassOnResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[61]
+	mi := &file_migrate_v1_agent_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4764,7 +4832,7 @@ func (x *PassOnResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PassOnResponse.ProtoReflect.Descriptor instead.
 func (*PassOnResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{61}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{62}
 }
 
 type AddressFailure struct {
@@ -4778,7 +4846,7 @@ type AddressFailure struct {
 
 func (x *AddressFailure) Reset() {
 	*x = AddressFailure{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[62]
+	mi := &file_migrate_v1_agent_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4790,7 +4858,7 @@ func (x *AddressFailure) String() string {
 func (*AddressFailure) ProtoMessage() {}
 
 func (x *AddressFailure) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[62]
+	mi := &file_migrate_v1_agent_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4803,7 +4871,7 @@ func (x *AddressFailure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AddressFailure.ProtoReflect.Descriptor instead.
 func (*AddressFailure) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{62}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *AddressFailure) GetAddress() string {
@@ -4829,7 +4897,7 @@ type TalkRequest struct {
 
 func (x *TalkRequest) Reset() {
 	*x = TalkRequest{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[63]
+	mi := &file_migrate_v1_agent_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4841,7 +4909,7 @@ func (x *TalkRequest) String() string {
 func (*TalkRequest) ProtoMessage() {}
 
 func (x *TalkRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[63]
+	mi := &file_migrate_v1_agent_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4854,7 +4922,7 @@ func (x *TalkRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TalkRequest.ProtoReflect.Descriptor instead.
 func (*TalkRequest) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{63}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *TalkRequest) GetData() []byte {
@@ -4873,7 +4941,7 @@ type TalkResponse struct {
 
 func (x *TalkResponse) Reset() {
 	*x = TalkResponse{}
-	mi := &file_migrate_v1_agent_proto_msgTypes[64]
+	mi := &file_migrate_v1_agent_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4885,7 +4953,7 @@ func (x *TalkResponse) String() string {
 func (*TalkResponse) ProtoMessage() {}
 
 func (x *TalkResponse) ProtoReflect() protoreflect.Message {
-	mi := &file_migrate_v1_agent_proto_msgTypes[64]
+	mi := &file_migrate_v1_agent_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4898,7 +4966,7 @@ func (x *TalkResponse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TalkResponse.ProtoReflect.Descriptor instead.
 func (*TalkResponse) Descriptor() ([]byte, []int) {
-	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{64}
+	return file_migrate_v1_agent_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *TalkResponse) GetData() []byte {
@@ -4931,7 +4999,7 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x02fd\x18\x03 \x01(\x05H\x00R\x02fd\x88\x01\x01\x12\x12\n" +
 	"\x04name\x18\x04 \x01(\tR\x04name\x12\x18\n" +
 	"\asubject\x18\x05 \x01(\tR\asubjectB\x05\n" +
-	"\x03_fd\"\xdc\a\n" +
+	"\x03_fd\"\x9c\b\n" +
 	"\aOptions\x12<\n" +
 	"\fmax_downtime\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\vmaxDowntime\x12'\n" +
 	"\x0fbandwidth_bytes\x18\x02 \x01(\x04R\x0ebandwidthBytes\x12\x1a\n" +
@@ -4965,7 +5033,13 @@ const file_migrate_v1_agent_proto_rawDesc = "" +
 	"\x06to_pod\x18= \x01(\tR\x05toPod\x12+\n" +
 	"\x11leave_directories\x18> \x03(\tR\x10leaveDirectories\x12\x1b\n" +
 	"\tset_aside\x18? \x01(\bR\bsetAside\x12\x16\n" +
-	"\x06accept\x18@ \x03(\tR\x06accept\"\xdf\x02\n" +
+	"\x06accept\x18@ \x03(\tR\x06accept\x12>\n" +
+	"\vpod_volumes\x18A \x03(\v2\x1d.pagurus.migrate.v1.PodVolumeR\n" +
+	"podVolumes\"C\n" +
+	"\tPodVolume\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04from\x18\x02 \x01(\tR\x04from\x12\x0e\n" +
+	"\x02to\x18\x03 \x01(\tR\x02to\"\xdf\x02\n" +
 	"\aProcess\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x05R\x03pid\x12\x12\n" +
 	"\x04ppid\x18\x02 \x01(\x05R\x04ppid\x12\x18\n" +
@@ -5352,7 +5426,7 @@ func file_migrate_v1_agent_proto_rawDescGZIP() []byte {
 }
 
 var file_migrate_v1_agent_proto_enumTypes = make([]protoimpl.EnumInfo, 3)
-var file_migrate_v1_agent_proto_msgTypes = make([]protoimpl.MessageInfo, 67)
+var file_migrate_v1_agent_proto_msgTypes = make([]protoimpl.MessageInfo, 68)
 var file_migrate_v1_agent_proto_goTypes = []any{
 	(Evidence)(0),                 // 0: pagurus.migrate.v1.Evidence
 	(Decision)(0),                 // 1: pagurus.migrate.v1.Decision
@@ -5363,172 +5437,174 @@ var file_migrate_v1_agent_proto_goTypes = []any{
 	(*Finding)(nil),               // 6: pagurus.migrate.v1.Finding
 	(*Object)(nil),                // 7: pagurus.migrate.v1.Object
 	(*Options)(nil),               // 8: pagurus.migrate.v1.Options
-	(*Process)(nil),               // 9: pagurus.migrate.v1.Process
-	(*DescribeRequest)(nil),       // 10: pagurus.migrate.v1.DescribeRequest
-	(*DescribeResponse)(nil),      // 11: pagurus.migrate.v1.DescribeResponse
-	(*Capabilities)(nil),          // 12: pagurus.migrate.v1.Capabilities
-	(*ListProcessesRequest)(nil),  // 13: pagurus.migrate.v1.ListProcessesRequest
-	(*ListProcessesResponse)(nil), // 14: pagurus.migrate.v1.ListProcessesResponse
-	(*SurveyRequest)(nil),         // 15: pagurus.migrate.v1.SurveyRequest
-	(*Survey)(nil),                // 16: pagurus.migrate.v1.Survey
-	(*ProcessUse)(nil),            // 17: pagurus.migrate.v1.ProcessUse
-	(*AddressUse)(nil),            // 18: pagurus.migrate.v1.AddressUse
-	(*BootStart)(nil),             // 19: pagurus.migrate.v1.BootStart
-	(*MeasureLoadRequest)(nil),    // 20: pagurus.migrate.v1.MeasureLoadRequest
-	(*MeasureLoadResponse)(nil),   // 21: pagurus.migrate.v1.MeasureLoadResponse
-	(*Pressure)(nil),              // 22: pagurus.migrate.v1.Pressure
-	(*ProcessLoad)(nil),           // 23: pagurus.migrate.v1.ProcessLoad
-	(*InspectRequest)(nil),        // 24: pagurus.migrate.v1.InspectRequest
-	(*InspectResponse)(nil),       // 25: pagurus.migrate.v1.InspectResponse
-	(*DataPlace)(nil),             // 26: pagurus.migrate.v1.DataPlace
-	(*NetworkUse)(nil),            // 27: pagurus.migrate.v1.NetworkUse
-	(*ReserveRequest)(nil),        // 28: pagurus.migrate.v1.ReserveRequest
-	(*ReserveResponse)(nil),       // 29: pagurus.migrate.v1.ReserveResponse
-	(*StartRequest)(nil),          // 30: pagurus.migrate.v1.StartRequest
-	(*StartResponse)(nil),         // 31: pagurus.migrate.v1.StartResponse
-	(*FreezeRequest)(nil),         // 32: pagurus.migrate.v1.FreezeRequest
-	(*FreezeResponse)(nil),        // 33: pagurus.migrate.v1.FreezeResponse
-	(*RunHookRequest)(nil),        // 34: pagurus.migrate.v1.RunHookRequest
-	(*RunHookResponse)(nil),       // 35: pagurus.migrate.v1.RunHookResponse
-	(*DecideRequest)(nil),         // 36: pagurus.migrate.v1.DecideRequest
-	(*DecideResponse)(nil),        // 37: pagurus.migrate.v1.DecideResponse
-	(*PostCopy)(nil),              // 38: pagurus.migrate.v1.PostCopy
-	(*DisposeRequest)(nil),        // 39: pagurus.migrate.v1.DisposeRequest
-	(*DisposeResponse)(nil),       // 40: pagurus.migrate.v1.DisposeResponse
-	(*ForgetRequest)(nil),         // 41: pagurus.migrate.v1.ForgetRequest
-	(*ForgetResponse)(nil),        // 42: pagurus.migrate.v1.ForgetResponse
-	(*Round)(nil),                 // 43: pagurus.migrate.v1.Round
-	(*Progress)(nil),              // 44: pagurus.migrate.v1.Progress
-	(*Converged)(nil),             // 45: pagurus.migrate.v1.Converged
-	(*Frozen)(nil),                // 46: pagurus.migrate.v1.Frozen
-	(*Prepared)(nil),              // 47: pagurus.migrate.v1.Prepared
-	(*Promised)(nil),              // 48: pagurus.migrate.v1.Promised
-	(*Ended)(nil),                 // 49: pagurus.migrate.v1.Ended
-	(*ReportRequest)(nil),         // 50: pagurus.migrate.v1.ReportRequest
-	(*ReportResponse)(nil),        // 51: pagurus.migrate.v1.ReportResponse
-	(*DecisionRequest)(nil),       // 52: pagurus.migrate.v1.DecisionRequest
-	(*DecisionResponse)(nil),      // 53: pagurus.migrate.v1.DecisionResponse
-	(*CheckAddressRequest)(nil),   // 54: pagurus.migrate.v1.CheckAddressRequest
-	(*CheckAddressResponse)(nil),  // 55: pagurus.migrate.v1.CheckAddressResponse
-	(*SetAddressesRequest)(nil),   // 56: pagurus.migrate.v1.SetAddressesRequest
-	(*SetAddressesResponse)(nil),  // 57: pagurus.migrate.v1.SetAddressesResponse
-	(*Connection)(nil),            // 58: pagurus.migrate.v1.Connection
-	(*ListGuestsRequest)(nil),     // 59: pagurus.migrate.v1.ListGuestsRequest
-	(*ListGuestsResponse)(nil),    // 60: pagurus.migrate.v1.ListGuestsResponse
-	(*Relayed)(nil),               // 61: pagurus.migrate.v1.Relayed
-	(*Passed)(nil),                // 62: pagurus.migrate.v1.Passed
-	(*PassOnRequest)(nil),         // 63: pagurus.migrate.v1.PassOnRequest
-	(*PassOnResponse)(nil),        // 64: pagurus.migrate.v1.PassOnResponse
-	(*AddressFailure)(nil),        // 65: pagurus.migrate.v1.AddressFailure
-	(*TalkRequest)(nil),           // 66: pagurus.migrate.v1.TalkRequest
-	(*TalkResponse)(nil),          // 67: pagurus.migrate.v1.TalkResponse
-	nil,                           // 68: pagurus.migrate.v1.DecideResponse.PhasesMsEntry
-	nil,                           // 69: pagurus.migrate.v1.Promised.PhasesMsEntry
-	(*durationpb.Duration)(nil),   // 70: google.protobuf.Duration
+	(*PodVolume)(nil),             // 9: pagurus.migrate.v1.PodVolume
+	(*Process)(nil),               // 10: pagurus.migrate.v1.Process
+	(*DescribeRequest)(nil),       // 11: pagurus.migrate.v1.DescribeRequest
+	(*DescribeResponse)(nil),      // 12: pagurus.migrate.v1.DescribeResponse
+	(*Capabilities)(nil),          // 13: pagurus.migrate.v1.Capabilities
+	(*ListProcessesRequest)(nil),  // 14: pagurus.migrate.v1.ListProcessesRequest
+	(*ListProcessesResponse)(nil), // 15: pagurus.migrate.v1.ListProcessesResponse
+	(*SurveyRequest)(nil),         // 16: pagurus.migrate.v1.SurveyRequest
+	(*Survey)(nil),                // 17: pagurus.migrate.v1.Survey
+	(*ProcessUse)(nil),            // 18: pagurus.migrate.v1.ProcessUse
+	(*AddressUse)(nil),            // 19: pagurus.migrate.v1.AddressUse
+	(*BootStart)(nil),             // 20: pagurus.migrate.v1.BootStart
+	(*MeasureLoadRequest)(nil),    // 21: pagurus.migrate.v1.MeasureLoadRequest
+	(*MeasureLoadResponse)(nil),   // 22: pagurus.migrate.v1.MeasureLoadResponse
+	(*Pressure)(nil),              // 23: pagurus.migrate.v1.Pressure
+	(*ProcessLoad)(nil),           // 24: pagurus.migrate.v1.ProcessLoad
+	(*InspectRequest)(nil),        // 25: pagurus.migrate.v1.InspectRequest
+	(*InspectResponse)(nil),       // 26: pagurus.migrate.v1.InspectResponse
+	(*DataPlace)(nil),             // 27: pagurus.migrate.v1.DataPlace
+	(*NetworkUse)(nil),            // 28: pagurus.migrate.v1.NetworkUse
+	(*ReserveRequest)(nil),        // 29: pagurus.migrate.v1.ReserveRequest
+	(*ReserveResponse)(nil),       // 30: pagurus.migrate.v1.ReserveResponse
+	(*StartRequest)(nil),          // 31: pagurus.migrate.v1.StartRequest
+	(*StartResponse)(nil),         // 32: pagurus.migrate.v1.StartResponse
+	(*FreezeRequest)(nil),         // 33: pagurus.migrate.v1.FreezeRequest
+	(*FreezeResponse)(nil),        // 34: pagurus.migrate.v1.FreezeResponse
+	(*RunHookRequest)(nil),        // 35: pagurus.migrate.v1.RunHookRequest
+	(*RunHookResponse)(nil),       // 36: pagurus.migrate.v1.RunHookResponse
+	(*DecideRequest)(nil),         // 37: pagurus.migrate.v1.DecideRequest
+	(*DecideResponse)(nil),        // 38: pagurus.migrate.v1.DecideResponse
+	(*PostCopy)(nil),              // 39: pagurus.migrate.v1.PostCopy
+	(*DisposeRequest)(nil),        // 40: pagurus.migrate.v1.DisposeRequest
+	(*DisposeResponse)(nil),       // 41: pagurus.migrate.v1.DisposeResponse
+	(*ForgetRequest)(nil),         // 42: pagurus.migrate.v1.ForgetRequest
+	(*ForgetResponse)(nil),        // 43: pagurus.migrate.v1.ForgetResponse
+	(*Round)(nil),                 // 44: pagurus.migrate.v1.Round
+	(*Progress)(nil),              // 45: pagurus.migrate.v1.Progress
+	(*Converged)(nil),             // 46: pagurus.migrate.v1.Converged
+	(*Frozen)(nil),                // 47: pagurus.migrate.v1.Frozen
+	(*Prepared)(nil),              // 48: pagurus.migrate.v1.Prepared
+	(*Promised)(nil),              // 49: pagurus.migrate.v1.Promised
+	(*Ended)(nil),                 // 50: pagurus.migrate.v1.Ended
+	(*ReportRequest)(nil),         // 51: pagurus.migrate.v1.ReportRequest
+	(*ReportResponse)(nil),        // 52: pagurus.migrate.v1.ReportResponse
+	(*DecisionRequest)(nil),       // 53: pagurus.migrate.v1.DecisionRequest
+	(*DecisionResponse)(nil),      // 54: pagurus.migrate.v1.DecisionResponse
+	(*CheckAddressRequest)(nil),   // 55: pagurus.migrate.v1.CheckAddressRequest
+	(*CheckAddressResponse)(nil),  // 56: pagurus.migrate.v1.CheckAddressResponse
+	(*SetAddressesRequest)(nil),   // 57: pagurus.migrate.v1.SetAddressesRequest
+	(*SetAddressesResponse)(nil),  // 58: pagurus.migrate.v1.SetAddressesResponse
+	(*Connection)(nil),            // 59: pagurus.migrate.v1.Connection
+	(*ListGuestsRequest)(nil),     // 60: pagurus.migrate.v1.ListGuestsRequest
+	(*ListGuestsResponse)(nil),    // 61: pagurus.migrate.v1.ListGuestsResponse
+	(*Relayed)(nil),               // 62: pagurus.migrate.v1.Relayed
+	(*Passed)(nil),                // 63: pagurus.migrate.v1.Passed
+	(*PassOnRequest)(nil),         // 64: pagurus.migrate.v1.PassOnRequest
+	(*PassOnResponse)(nil),        // 65: pagurus.migrate.v1.PassOnResponse
+	(*AddressFailure)(nil),        // 66: pagurus.migrate.v1.AddressFailure
+	(*TalkRequest)(nil),           // 67: pagurus.migrate.v1.TalkRequest
+	(*TalkResponse)(nil),          // 68: pagurus.migrate.v1.TalkResponse
+	nil,                           // 69: pagurus.migrate.v1.DecideResponse.PhasesMsEntry
+	nil,                           // 70: pagurus.migrate.v1.Promised.PhasesMsEntry
+	(*durationpb.Duration)(nil),   // 71: google.protobuf.Duration
 }
 var file_migrate_v1_agent_proto_depIdxs = []int32{
-	70, // 0: pagurus.migrate.v1.Options.max_downtime:type_name -> google.protobuf.Duration
-	12, // 1: pagurus.migrate.v1.DescribeResponse.capabilities:type_name -> pagurus.migrate.v1.Capabilities
-	15, // 2: pagurus.migrate.v1.ListProcessesRequest.survey:type_name -> pagurus.migrate.v1.SurveyRequest
-	9,  // 3: pagurus.migrate.v1.ListProcessesResponse.processes:type_name -> pagurus.migrate.v1.Process
-	16, // 4: pagurus.migrate.v1.ListProcessesResponse.survey:type_name -> pagurus.migrate.v1.Survey
-	17, // 5: pagurus.migrate.v1.Survey.uses:type_name -> pagurus.migrate.v1.ProcessUse
-	19, // 6: pagurus.migrate.v1.Survey.boot_starts:type_name -> pagurus.migrate.v1.BootStart
-	18, // 7: pagurus.migrate.v1.ProcessUse.addresses:type_name -> pagurus.migrate.v1.AddressUse
-	0,  // 8: pagurus.migrate.v1.AddressUse.evidence:type_name -> pagurus.migrate.v1.Evidence
-	70, // 9: pagurus.migrate.v1.MeasureLoadRequest.window:type_name -> google.protobuf.Duration
-	22, // 10: pagurus.migrate.v1.MeasureLoadResponse.pressure:type_name -> pagurus.migrate.v1.Pressure
-	23, // 11: pagurus.migrate.v1.MeasureLoadResponse.processes:type_name -> pagurus.migrate.v1.ProcessLoad
-	9,  // 12: pagurus.migrate.v1.ProcessLoad.process:type_name -> pagurus.migrate.v1.Process
-	5,  // 13: pagurus.migrate.v1.InspectRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	8,  // 14: pagurus.migrate.v1.InspectRequest.options:type_name -> pagurus.migrate.v1.Options
-	9,  // 15: pagurus.migrate.v1.InspectResponse.tree:type_name -> pagurus.migrate.v1.Process
-	6,  // 16: pagurus.migrate.v1.InspectResponse.blockers:type_name -> pagurus.migrate.v1.Finding
-	6,  // 17: pagurus.migrate.v1.InspectResponse.warnings:type_name -> pagurus.migrate.v1.Finding
-	7,  // 18: pagurus.migrate.v1.InspectResponse.objects:type_name -> pagurus.migrate.v1.Object
-	27, // 19: pagurus.migrate.v1.InspectResponse.network:type_name -> pagurus.migrate.v1.NetworkUse
-	26, // 20: pagurus.migrate.v1.InspectResponse.storage:type_name -> pagurus.migrate.v1.DataPlace
-	58, // 21: pagurus.migrate.v1.NetworkUse.forwarded:type_name -> pagurus.migrate.v1.Connection
-	5,  // 22: pagurus.migrate.v1.ReserveRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	8,  // 23: pagurus.migrate.v1.ReserveRequest.options:type_name -> pagurus.migrate.v1.Options
-	6,  // 24: pagurus.migrate.v1.ReserveResponse.blockers:type_name -> pagurus.migrate.v1.Finding
-	6,  // 25: pagurus.migrate.v1.ReserveResponse.warnings:type_name -> pagurus.migrate.v1.Finding
-	5,  // 26: pagurus.migrate.v1.StartRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	8,  // 27: pagurus.migrate.v1.StartRequest.options:type_name -> pagurus.migrate.v1.Options
-	5,  // 28: pagurus.migrate.v1.FreezeRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	5,  // 29: pagurus.migrate.v1.DecideRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	1,  // 30: pagurus.migrate.v1.DecideRequest.decision:type_name -> pagurus.migrate.v1.Decision
-	2,  // 31: pagurus.migrate.v1.DecideResponse.outcome:type_name -> pagurus.migrate.v1.Outcome
-	68, // 32: pagurus.migrate.v1.DecideResponse.phases_ms:type_name -> pagurus.migrate.v1.DecideResponse.PhasesMsEntry
-	38, // 33: pagurus.migrate.v1.DecideResponse.post_copy:type_name -> pagurus.migrate.v1.PostCopy
-	5,  // 34: pagurus.migrate.v1.DisposeRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	38, // 35: pagurus.migrate.v1.DisposeResponse.post_copy:type_name -> pagurus.migrate.v1.PostCopy
-	5,  // 36: pagurus.migrate.v1.ForgetRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	43, // 37: pagurus.migrate.v1.Progress.rounds:type_name -> pagurus.migrate.v1.Round
-	43, // 38: pagurus.migrate.v1.Promised.rounds:type_name -> pagurus.migrate.v1.Round
-	69, // 39: pagurus.migrate.v1.Promised.phases_ms:type_name -> pagurus.migrate.v1.Promised.PhasesMsEntry
-	6,  // 40: pagurus.migrate.v1.Ended.blockers:type_name -> pagurus.migrate.v1.Finding
-	48, // 41: pagurus.migrate.v1.Ended.measured:type_name -> pagurus.migrate.v1.Promised
-	2,  // 42: pagurus.migrate.v1.Ended.outcome:type_name -> pagurus.migrate.v1.Outcome
-	5,  // 43: pagurus.migrate.v1.ReportRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	44, // 44: pagurus.migrate.v1.ReportRequest.progress:type_name -> pagurus.migrate.v1.Progress
-	46, // 45: pagurus.migrate.v1.ReportRequest.frozen:type_name -> pagurus.migrate.v1.Frozen
-	47, // 46: pagurus.migrate.v1.ReportRequest.prepared:type_name -> pagurus.migrate.v1.Prepared
-	48, // 47: pagurus.migrate.v1.ReportRequest.promised:type_name -> pagurus.migrate.v1.Promised
-	49, // 48: pagurus.migrate.v1.ReportRequest.ended:type_name -> pagurus.migrate.v1.Ended
-	45, // 49: pagurus.migrate.v1.ReportRequest.converged:type_name -> pagurus.migrate.v1.Converged
-	1,  // 50: pagurus.migrate.v1.ReportResponse.decision:type_name -> pagurus.migrate.v1.Decision
-	5,  // 51: pagurus.migrate.v1.DecisionRequest.ref:type_name -> pagurus.migrate.v1.Ref
-	1,  // 52: pagurus.migrate.v1.DecisionResponse.decision:type_name -> pagurus.migrate.v1.Decision
-	65, // 53: pagurus.migrate.v1.SetAddressesResponse.failures:type_name -> pagurus.migrate.v1.AddressFailure
-	62, // 54: pagurus.migrate.v1.ListGuestsResponse.passed:type_name -> pagurus.migrate.v1.Passed
-	58, // 55: pagurus.migrate.v1.ListGuestsResponse.guests:type_name -> pagurus.migrate.v1.Connection
-	61, // 56: pagurus.migrate.v1.ListGuestsResponse.relayed:type_name -> pagurus.migrate.v1.Relayed
-	58, // 57: pagurus.migrate.v1.Passed.connections:type_name -> pagurus.migrate.v1.Connection
-	58, // 58: pagurus.migrate.v1.PassOnRequest.connections:type_name -> pagurus.migrate.v1.Connection
-	10, // 59: pagurus.migrate.v1.Agent.Describe:input_type -> pagurus.migrate.v1.DescribeRequest
-	13, // 60: pagurus.migrate.v1.Agent.ListProcesses:input_type -> pagurus.migrate.v1.ListProcessesRequest
-	20, // 61: pagurus.migrate.v1.Agent.MeasureLoad:input_type -> pagurus.migrate.v1.MeasureLoadRequest
-	24, // 62: pagurus.migrate.v1.Agent.Inspect:input_type -> pagurus.migrate.v1.InspectRequest
-	28, // 63: pagurus.migrate.v1.Agent.Reserve:input_type -> pagurus.migrate.v1.ReserveRequest
-	30, // 64: pagurus.migrate.v1.Agent.Start:input_type -> pagurus.migrate.v1.StartRequest
-	32, // 65: pagurus.migrate.v1.Agent.Freeze:input_type -> pagurus.migrate.v1.FreezeRequest
-	34, // 66: pagurus.migrate.v1.Agent.RunHook:input_type -> pagurus.migrate.v1.RunHookRequest
-	36, // 67: pagurus.migrate.v1.Agent.Decide:input_type -> pagurus.migrate.v1.DecideRequest
-	39, // 68: pagurus.migrate.v1.Agent.Dispose:input_type -> pagurus.migrate.v1.DisposeRequest
-	41, // 69: pagurus.migrate.v1.Agent.Forget:input_type -> pagurus.migrate.v1.ForgetRequest
-	54, // 70: pagurus.migrate.v1.Agent.CheckAddress:input_type -> pagurus.migrate.v1.CheckAddressRequest
-	56, // 71: pagurus.migrate.v1.Agent.SetAddresses:input_type -> pagurus.migrate.v1.SetAddressesRequest
-	59, // 72: pagurus.migrate.v1.Agent.ListGuests:input_type -> pagurus.migrate.v1.ListGuestsRequest
-	63, // 73: pagurus.migrate.v1.Agent.PassOn:input_type -> pagurus.migrate.v1.PassOnRequest
-	66, // 74: pagurus.migrate.v1.Agent.Talk:input_type -> pagurus.migrate.v1.TalkRequest
-	50, // 75: pagurus.migrate.v1.Coordinator.Report:input_type -> pagurus.migrate.v1.ReportRequest
-	52, // 76: pagurus.migrate.v1.Coordinator.Decision:input_type -> pagurus.migrate.v1.DecisionRequest
-	3,  // 77: pagurus.migrate.v1.Member.Introduce:input_type -> pagurus.migrate.v1.IntroduceRequest
-	11, // 78: pagurus.migrate.v1.Agent.Describe:output_type -> pagurus.migrate.v1.DescribeResponse
-	14, // 79: pagurus.migrate.v1.Agent.ListProcesses:output_type -> pagurus.migrate.v1.ListProcessesResponse
-	21, // 80: pagurus.migrate.v1.Agent.MeasureLoad:output_type -> pagurus.migrate.v1.MeasureLoadResponse
-	25, // 81: pagurus.migrate.v1.Agent.Inspect:output_type -> pagurus.migrate.v1.InspectResponse
-	29, // 82: pagurus.migrate.v1.Agent.Reserve:output_type -> pagurus.migrate.v1.ReserveResponse
-	31, // 83: pagurus.migrate.v1.Agent.Start:output_type -> pagurus.migrate.v1.StartResponse
-	33, // 84: pagurus.migrate.v1.Agent.Freeze:output_type -> pagurus.migrate.v1.FreezeResponse
-	35, // 85: pagurus.migrate.v1.Agent.RunHook:output_type -> pagurus.migrate.v1.RunHookResponse
-	37, // 86: pagurus.migrate.v1.Agent.Decide:output_type -> pagurus.migrate.v1.DecideResponse
-	40, // 87: pagurus.migrate.v1.Agent.Dispose:output_type -> pagurus.migrate.v1.DisposeResponse
-	42, // 88: pagurus.migrate.v1.Agent.Forget:output_type -> pagurus.migrate.v1.ForgetResponse
-	55, // 89: pagurus.migrate.v1.Agent.CheckAddress:output_type -> pagurus.migrate.v1.CheckAddressResponse
-	57, // 90: pagurus.migrate.v1.Agent.SetAddresses:output_type -> pagurus.migrate.v1.SetAddressesResponse
-	60, // 91: pagurus.migrate.v1.Agent.ListGuests:output_type -> pagurus.migrate.v1.ListGuestsResponse
-	64, // 92: pagurus.migrate.v1.Agent.PassOn:output_type -> pagurus.migrate.v1.PassOnResponse
-	67, // 93: pagurus.migrate.v1.Agent.Talk:output_type -> pagurus.migrate.v1.TalkResponse
-	51, // 94: pagurus.migrate.v1.Coordinator.Report:output_type -> pagurus.migrate.v1.ReportResponse
-	53, // 95: pagurus.migrate.v1.Coordinator.Decision:output_type -> pagurus.migrate.v1.DecisionResponse
-	4,  // 96: pagurus.migrate.v1.Member.Introduce:output_type -> pagurus.migrate.v1.IntroduceResponse
-	78, // [78:97] is the sub-list for method output_type
-	59, // [59:78] is the sub-list for method input_type
-	59, // [59:59] is the sub-list for extension type_name
-	59, // [59:59] is the sub-list for extension extendee
-	0,  // [0:59] is the sub-list for field type_name
+	71, // 0: pagurus.migrate.v1.Options.max_downtime:type_name -> google.protobuf.Duration
+	9,  // 1: pagurus.migrate.v1.Options.pod_volumes:type_name -> pagurus.migrate.v1.PodVolume
+	13, // 2: pagurus.migrate.v1.DescribeResponse.capabilities:type_name -> pagurus.migrate.v1.Capabilities
+	16, // 3: pagurus.migrate.v1.ListProcessesRequest.survey:type_name -> pagurus.migrate.v1.SurveyRequest
+	10, // 4: pagurus.migrate.v1.ListProcessesResponse.processes:type_name -> pagurus.migrate.v1.Process
+	17, // 5: pagurus.migrate.v1.ListProcessesResponse.survey:type_name -> pagurus.migrate.v1.Survey
+	18, // 6: pagurus.migrate.v1.Survey.uses:type_name -> pagurus.migrate.v1.ProcessUse
+	20, // 7: pagurus.migrate.v1.Survey.boot_starts:type_name -> pagurus.migrate.v1.BootStart
+	19, // 8: pagurus.migrate.v1.ProcessUse.addresses:type_name -> pagurus.migrate.v1.AddressUse
+	0,  // 9: pagurus.migrate.v1.AddressUse.evidence:type_name -> pagurus.migrate.v1.Evidence
+	71, // 10: pagurus.migrate.v1.MeasureLoadRequest.window:type_name -> google.protobuf.Duration
+	23, // 11: pagurus.migrate.v1.MeasureLoadResponse.pressure:type_name -> pagurus.migrate.v1.Pressure
+	24, // 12: pagurus.migrate.v1.MeasureLoadResponse.processes:type_name -> pagurus.migrate.v1.ProcessLoad
+	10, // 13: pagurus.migrate.v1.ProcessLoad.process:type_name -> pagurus.migrate.v1.Process
+	5,  // 14: pagurus.migrate.v1.InspectRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	8,  // 15: pagurus.migrate.v1.InspectRequest.options:type_name -> pagurus.migrate.v1.Options
+	10, // 16: pagurus.migrate.v1.InspectResponse.tree:type_name -> pagurus.migrate.v1.Process
+	6,  // 17: pagurus.migrate.v1.InspectResponse.blockers:type_name -> pagurus.migrate.v1.Finding
+	6,  // 18: pagurus.migrate.v1.InspectResponse.warnings:type_name -> pagurus.migrate.v1.Finding
+	7,  // 19: pagurus.migrate.v1.InspectResponse.objects:type_name -> pagurus.migrate.v1.Object
+	28, // 20: pagurus.migrate.v1.InspectResponse.network:type_name -> pagurus.migrate.v1.NetworkUse
+	27, // 21: pagurus.migrate.v1.InspectResponse.storage:type_name -> pagurus.migrate.v1.DataPlace
+	59, // 22: pagurus.migrate.v1.NetworkUse.forwarded:type_name -> pagurus.migrate.v1.Connection
+	5,  // 23: pagurus.migrate.v1.ReserveRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	8,  // 24: pagurus.migrate.v1.ReserveRequest.options:type_name -> pagurus.migrate.v1.Options
+	6,  // 25: pagurus.migrate.v1.ReserveResponse.blockers:type_name -> pagurus.migrate.v1.Finding
+	6,  // 26: pagurus.migrate.v1.ReserveResponse.warnings:type_name -> pagurus.migrate.v1.Finding
+	5,  // 27: pagurus.migrate.v1.StartRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	8,  // 28: pagurus.migrate.v1.StartRequest.options:type_name -> pagurus.migrate.v1.Options
+	5,  // 29: pagurus.migrate.v1.FreezeRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	5,  // 30: pagurus.migrate.v1.DecideRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	1,  // 31: pagurus.migrate.v1.DecideRequest.decision:type_name -> pagurus.migrate.v1.Decision
+	2,  // 32: pagurus.migrate.v1.DecideResponse.outcome:type_name -> pagurus.migrate.v1.Outcome
+	69, // 33: pagurus.migrate.v1.DecideResponse.phases_ms:type_name -> pagurus.migrate.v1.DecideResponse.PhasesMsEntry
+	39, // 34: pagurus.migrate.v1.DecideResponse.post_copy:type_name -> pagurus.migrate.v1.PostCopy
+	5,  // 35: pagurus.migrate.v1.DisposeRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	39, // 36: pagurus.migrate.v1.DisposeResponse.post_copy:type_name -> pagurus.migrate.v1.PostCopy
+	5,  // 37: pagurus.migrate.v1.ForgetRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	44, // 38: pagurus.migrate.v1.Progress.rounds:type_name -> pagurus.migrate.v1.Round
+	44, // 39: pagurus.migrate.v1.Promised.rounds:type_name -> pagurus.migrate.v1.Round
+	70, // 40: pagurus.migrate.v1.Promised.phases_ms:type_name -> pagurus.migrate.v1.Promised.PhasesMsEntry
+	6,  // 41: pagurus.migrate.v1.Ended.blockers:type_name -> pagurus.migrate.v1.Finding
+	49, // 42: pagurus.migrate.v1.Ended.measured:type_name -> pagurus.migrate.v1.Promised
+	2,  // 43: pagurus.migrate.v1.Ended.outcome:type_name -> pagurus.migrate.v1.Outcome
+	5,  // 44: pagurus.migrate.v1.ReportRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	45, // 45: pagurus.migrate.v1.ReportRequest.progress:type_name -> pagurus.migrate.v1.Progress
+	47, // 46: pagurus.migrate.v1.ReportRequest.frozen:type_name -> pagurus.migrate.v1.Frozen
+	48, // 47: pagurus.migrate.v1.ReportRequest.prepared:type_name -> pagurus.migrate.v1.Prepared
+	49, // 48: pagurus.migrate.v1.ReportRequest.promised:type_name -> pagurus.migrate.v1.Promised
+	50, // 49: pagurus.migrate.v1.ReportRequest.ended:type_name -> pagurus.migrate.v1.Ended
+	46, // 50: pagurus.migrate.v1.ReportRequest.converged:type_name -> pagurus.migrate.v1.Converged
+	1,  // 51: pagurus.migrate.v1.ReportResponse.decision:type_name -> pagurus.migrate.v1.Decision
+	5,  // 52: pagurus.migrate.v1.DecisionRequest.ref:type_name -> pagurus.migrate.v1.Ref
+	1,  // 53: pagurus.migrate.v1.DecisionResponse.decision:type_name -> pagurus.migrate.v1.Decision
+	66, // 54: pagurus.migrate.v1.SetAddressesResponse.failures:type_name -> pagurus.migrate.v1.AddressFailure
+	63, // 55: pagurus.migrate.v1.ListGuestsResponse.passed:type_name -> pagurus.migrate.v1.Passed
+	59, // 56: pagurus.migrate.v1.ListGuestsResponse.guests:type_name -> pagurus.migrate.v1.Connection
+	62, // 57: pagurus.migrate.v1.ListGuestsResponse.relayed:type_name -> pagurus.migrate.v1.Relayed
+	59, // 58: pagurus.migrate.v1.Passed.connections:type_name -> pagurus.migrate.v1.Connection
+	59, // 59: pagurus.migrate.v1.PassOnRequest.connections:type_name -> pagurus.migrate.v1.Connection
+	11, // 60: pagurus.migrate.v1.Agent.Describe:input_type -> pagurus.migrate.v1.DescribeRequest
+	14, // 61: pagurus.migrate.v1.Agent.ListProcesses:input_type -> pagurus.migrate.v1.ListProcessesRequest
+	21, // 62: pagurus.migrate.v1.Agent.MeasureLoad:input_type -> pagurus.migrate.v1.MeasureLoadRequest
+	25, // 63: pagurus.migrate.v1.Agent.Inspect:input_type -> pagurus.migrate.v1.InspectRequest
+	29, // 64: pagurus.migrate.v1.Agent.Reserve:input_type -> pagurus.migrate.v1.ReserveRequest
+	31, // 65: pagurus.migrate.v1.Agent.Start:input_type -> pagurus.migrate.v1.StartRequest
+	33, // 66: pagurus.migrate.v1.Agent.Freeze:input_type -> pagurus.migrate.v1.FreezeRequest
+	35, // 67: pagurus.migrate.v1.Agent.RunHook:input_type -> pagurus.migrate.v1.RunHookRequest
+	37, // 68: pagurus.migrate.v1.Agent.Decide:input_type -> pagurus.migrate.v1.DecideRequest
+	40, // 69: pagurus.migrate.v1.Agent.Dispose:input_type -> pagurus.migrate.v1.DisposeRequest
+	42, // 70: pagurus.migrate.v1.Agent.Forget:input_type -> pagurus.migrate.v1.ForgetRequest
+	55, // 71: pagurus.migrate.v1.Agent.CheckAddress:input_type -> pagurus.migrate.v1.CheckAddressRequest
+	57, // 72: pagurus.migrate.v1.Agent.SetAddresses:input_type -> pagurus.migrate.v1.SetAddressesRequest
+	60, // 73: pagurus.migrate.v1.Agent.ListGuests:input_type -> pagurus.migrate.v1.ListGuestsRequest
+	64, // 74: pagurus.migrate.v1.Agent.PassOn:input_type -> pagurus.migrate.v1.PassOnRequest
+	67, // 75: pagurus.migrate.v1.Agent.Talk:input_type -> pagurus.migrate.v1.TalkRequest
+	51, // 76: pagurus.migrate.v1.Coordinator.Report:input_type -> pagurus.migrate.v1.ReportRequest
+	53, // 77: pagurus.migrate.v1.Coordinator.Decision:input_type -> pagurus.migrate.v1.DecisionRequest
+	3,  // 78: pagurus.migrate.v1.Member.Introduce:input_type -> pagurus.migrate.v1.IntroduceRequest
+	12, // 79: pagurus.migrate.v1.Agent.Describe:output_type -> pagurus.migrate.v1.DescribeResponse
+	15, // 80: pagurus.migrate.v1.Agent.ListProcesses:output_type -> pagurus.migrate.v1.ListProcessesResponse
+	22, // 81: pagurus.migrate.v1.Agent.MeasureLoad:output_type -> pagurus.migrate.v1.MeasureLoadResponse
+	26, // 82: pagurus.migrate.v1.Agent.Inspect:output_type -> pagurus.migrate.v1.InspectResponse
+	30, // 83: pagurus.migrate.v1.Agent.Reserve:output_type -> pagurus.migrate.v1.ReserveResponse
+	32, // 84: pagurus.migrate.v1.Agent.Start:output_type -> pagurus.migrate.v1.StartResponse
+	34, // 85: pagurus.migrate.v1.Agent.Freeze:output_type -> pagurus.migrate.v1.FreezeResponse
+	36, // 86: pagurus.migrate.v1.Agent.RunHook:output_type -> pagurus.migrate.v1.RunHookResponse
+	38, // 87: pagurus.migrate.v1.Agent.Decide:output_type -> pagurus.migrate.v1.DecideResponse
+	41, // 88: pagurus.migrate.v1.Agent.Dispose:output_type -> pagurus.migrate.v1.DisposeResponse
+	43, // 89: pagurus.migrate.v1.Agent.Forget:output_type -> pagurus.migrate.v1.ForgetResponse
+	56, // 90: pagurus.migrate.v1.Agent.CheckAddress:output_type -> pagurus.migrate.v1.CheckAddressResponse
+	58, // 91: pagurus.migrate.v1.Agent.SetAddresses:output_type -> pagurus.migrate.v1.SetAddressesResponse
+	61, // 92: pagurus.migrate.v1.Agent.ListGuests:output_type -> pagurus.migrate.v1.ListGuestsResponse
+	65, // 93: pagurus.migrate.v1.Agent.PassOn:output_type -> pagurus.migrate.v1.PassOnResponse
+	68, // 94: pagurus.migrate.v1.Agent.Talk:output_type -> pagurus.migrate.v1.TalkResponse
+	52, // 95: pagurus.migrate.v1.Coordinator.Report:output_type -> pagurus.migrate.v1.ReportResponse
+	54, // 96: pagurus.migrate.v1.Coordinator.Decision:output_type -> pagurus.migrate.v1.DecisionResponse
+	4,  // 97: pagurus.migrate.v1.Member.Introduce:output_type -> pagurus.migrate.v1.IntroduceResponse
+	79, // [79:98] is the sub-list for method output_type
+	60, // [60:79] is the sub-list for method input_type
+	60, // [60:60] is the sub-list for extension type_name
+	60, // [60:60] is the sub-list for extension extendee
+	0,  // [0:60] is the sub-list for field type_name
 }
 
 func init() { file_migrate_v1_agent_proto_init() }
@@ -5537,7 +5613,7 @@ func file_migrate_v1_agent_proto_init() {
 		return
 	}
 	file_migrate_v1_agent_proto_msgTypes[4].OneofWrappers = []any{}
-	file_migrate_v1_agent_proto_msgTypes[47].OneofWrappers = []any{
+	file_migrate_v1_agent_proto_msgTypes[48].OneofWrappers = []any{
 		(*ReportRequest_Progress)(nil),
 		(*ReportRequest_Frozen)(nil),
 		(*ReportRequest_Prepared)(nil),
@@ -5551,7 +5627,7 @@ func file_migrate_v1_agent_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_migrate_v1_agent_proto_rawDesc), len(file_migrate_v1_agent_proto_rawDesc)),
 			NumEnums:      3,
-			NumMessages:   67,
+			NumMessages:   68,
 			NumExtensions: 0,
 			NumServices:   3,
 		},

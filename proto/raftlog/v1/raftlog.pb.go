@@ -1446,6 +1446,7 @@ type Options struct {
 	LeaveDirectories  []string               `protobuf:"bytes,62,rep,name=leave_directories,json=leaveDirectories,proto3" json:"leave_directories,omitempty"`
 	SetAside          bool                   `protobuf:"varint,63,opt,name=set_aside,json=setAside,proto3" json:"set_aside,omitempty"`
 	Accept            []string               `protobuf:"bytes,64,rep,name=accept,proto3" json:"accept,omitempty"`
+	PodVolumes        []*PodVolume           `protobuf:"bytes,65,rep,name=pod_volumes,json=podVolumes,proto3" json:"pod_volumes,omitempty"`
 	unknownFields     protoimpl.UnknownFields
 	sizeCache         protoimpl.SizeCache
 }
@@ -1690,6 +1691,73 @@ func (x *Options) GetAccept() []string {
 	return nil
 }
 
+func (x *Options) GetPodVolumes() []*PodVolume {
+	if x != nil {
+		return x.PodVolumes
+	}
+	return nil
+}
+
+type PodVolume struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	From          string                 `protobuf:"bytes,2,opt,name=from,proto3" json:"from,omitempty"`
+	To            string                 `protobuf:"bytes,3,opt,name=to,proto3" json:"to,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *PodVolume) Reset() {
+	*x = PodVolume{}
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[19]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *PodVolume) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*PodVolume) ProtoMessage() {}
+
+func (x *PodVolume) ProtoReflect() protoreflect.Message {
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[19]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use PodVolume.ProtoReflect.Descriptor instead.
+func (*PodVolume) Descriptor() ([]byte, []int) {
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{19}
+}
+
+func (x *PodVolume) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *PodVolume) GetFrom() string {
+	if x != nil {
+		return x.From
+	}
+	return ""
+}
+
+func (x *PodVolume) GetTo() string {
+	if x != nil {
+		return x.To
+	}
+	return ""
+}
+
 type Finding struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Code          string                 `protobuf:"bytes,1,opt,name=code,proto3" json:"code,omitempty"`
@@ -1701,7 +1769,7 @@ type Finding struct {
 
 func (x *Finding) Reset() {
 	*x = Finding{}
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[19]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1713,7 +1781,7 @@ func (x *Finding) String() string {
 func (*Finding) ProtoMessage() {}
 
 func (x *Finding) ProtoReflect() protoreflect.Message {
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[19]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1726,7 +1794,7 @@ func (x *Finding) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Finding.ProtoReflect.Descriptor instead.
 func (*Finding) Descriptor() ([]byte, []int) {
-	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{19}
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Finding) GetCode() string {
@@ -1766,7 +1834,7 @@ type Round struct {
 
 func (x *Round) Reset() {
 	*x = Round{}
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[20]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1778,7 +1846,7 @@ func (x *Round) String() string {
 func (*Round) ProtoMessage() {}
 
 func (x *Round) ProtoReflect() protoreflect.Message {
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[20]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1791,7 +1859,7 @@ func (x *Round) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Round.ProtoReflect.Descriptor instead.
 func (*Round) Descriptor() ([]byte, []int) {
-	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{20}
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Round) GetN() int64 {
@@ -1863,7 +1931,7 @@ type Measured struct {
 
 func (x *Measured) Reset() {
 	*x = Measured{}
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[21]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1875,7 +1943,7 @@ func (x *Measured) String() string {
 func (*Measured) ProtoMessage() {}
 
 func (x *Measured) ProtoReflect() protoreflect.Message {
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[21]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1888,7 +1956,7 @@ func (x *Measured) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Measured.ProtoReflect.Descriptor instead.
 func (*Measured) Descriptor() ([]byte, []int) {
-	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{21}
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Measured) GetRounds() []*Round {
@@ -1942,7 +2010,7 @@ type SnapshotHeader struct {
 
 func (x *SnapshotHeader) Reset() {
 	*x = SnapshotHeader{}
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[22]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1954,7 +2022,7 @@ func (x *SnapshotHeader) String() string {
 func (*SnapshotHeader) ProtoMessage() {}
 
 func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[22]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1967,7 +2035,7 @@ func (x *SnapshotHeader) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SnapshotHeader.ProtoReflect.Descriptor instead.
 func (*SnapshotHeader) Descriptor() ([]byte, []int) {
-	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{22}
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *SnapshotHeader) GetVersion() uint32 {
@@ -2018,7 +2086,7 @@ type Address struct {
 
 func (x *Address) Reset() {
 	*x = Address{}
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[23]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2030,7 +2098,7 @@ func (x *Address) String() string {
 func (*Address) ProtoMessage() {}
 
 func (x *Address) ProtoReflect() protoreflect.Message {
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[23]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2043,7 +2111,7 @@ func (x *Address) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Address.ProtoReflect.Descriptor instead.
 func (*Address) Descriptor() ([]byte, []int) {
-	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{23}
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Address) GetPrefix() string {
@@ -2109,7 +2177,7 @@ type Record struct {
 
 func (x *Record) Reset() {
 	*x = Record{}
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[24]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2121,7 +2189,7 @@ func (x *Record) String() string {
 func (*Record) ProtoMessage() {}
 
 func (x *Record) ProtoReflect() protoreflect.Message {
-	mi := &file_raftlog_v1_raftlog_proto_msgTypes[24]
+	mi := &file_raftlog_v1_raftlog_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2134,7 +2202,7 @@ func (x *Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Record.ProtoReflect.Descriptor instead.
 func (*Record) Descriptor() ([]byte, []int) {
-	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{24}
+	return file_raftlog_v1_raftlog_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Record) GetId() string {
@@ -2422,7 +2490,7 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\">\n" +
 	"\x0eAddressRemoved\x12\x18\n" +
 	"\aaddress\x18\x01 \x01(\tR\aaddress\x12\x12\n" +
-	"\x04host\x18\x02 \x01(\tR\x04host\"\xdc\a\n" +
+	"\x04host\x18\x02 \x01(\tR\x04host\"\x9c\b\n" +
 	"\aOptions\x12<\n" +
 	"\fmax_downtime\x18\x01 \x01(\v2\x19.google.protobuf.DurationR\vmaxDowntime\x12'\n" +
 	"\x0fbandwidth_bytes\x18\x02 \x01(\x04R\x0ebandwidthBytes\x12\x1a\n" +
@@ -2456,7 +2524,13 @@ const file_raftlog_v1_raftlog_proto_rawDesc = "" +
 	"\x06to_pod\x18= \x01(\tR\x05toPod\x12+\n" +
 	"\x11leave_directories\x18> \x03(\tR\x10leaveDirectories\x12\x1b\n" +
 	"\tset_aside\x18? \x01(\bR\bsetAside\x12\x16\n" +
-	"\x06accept\x18@ \x03(\tR\x06accept\"I\n" +
+	"\x06accept\x18@ \x03(\tR\x06accept\x12>\n" +
+	"\vpod_volumes\x18A \x03(\v2\x1d.pagurus.raftlog.v1.PodVolumeR\n" +
+	"podVolumes\"C\n" +
+	"\tPodVolume\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
+	"\x04from\x18\x02 \x01(\tR\x04from\x12\x0e\n" +
+	"\x02to\x18\x03 \x01(\tR\x02to\"I\n" +
 	"\aFinding\x12\x12\n" +
 	"\x04code\x18\x01 \x01(\tR\x04code\x12\x16\n" +
 	"\x06detail\x18\x02 \x01(\tR\x06detail\x12\x12\n" +
@@ -2533,7 +2607,7 @@ func file_raftlog_v1_raftlog_proto_rawDescGZIP() []byte {
 	return file_raftlog_v1_raftlog_proto_rawDescData
 }
 
-var file_raftlog_v1_raftlog_proto_msgTypes = make([]protoimpl.MessageInfo, 29)
+var file_raftlog_v1_raftlog_proto_msgTypes = make([]protoimpl.MessageInfo, 30)
 var file_raftlog_v1_raftlog_proto_goTypes = []any{
 	(*Entry)(nil),                 // 0: pagurus.raftlog.v1.Entry
 	(*Created)(nil),               // 1: pagurus.raftlog.v1.Created
@@ -2554,21 +2628,22 @@ var file_raftlog_v1_raftlog_proto_goTypes = []any{
 	(*AddressLeaving)(nil),        // 16: pagurus.raftlog.v1.AddressLeaving
 	(*AddressRemoved)(nil),        // 17: pagurus.raftlog.v1.AddressRemoved
 	(*Options)(nil),               // 18: pagurus.raftlog.v1.Options
-	(*Finding)(nil),               // 19: pagurus.raftlog.v1.Finding
-	(*Round)(nil),                 // 20: pagurus.raftlog.v1.Round
-	(*Measured)(nil),              // 21: pagurus.raftlog.v1.Measured
-	(*SnapshotHeader)(nil),        // 22: pagurus.raftlog.v1.SnapshotHeader
-	(*Address)(nil),               // 23: pagurus.raftlog.v1.Address
-	(*Record)(nil),                // 24: pagurus.raftlog.v1.Record
-	nil,                           // 25: pagurus.raftlog.v1.PreflightDone.PhasesMsEntry
-	nil,                           // 26: pagurus.raftlog.v1.Running.PhasesMsEntry
-	nil,                           // 27: pagurus.raftlog.v1.SourceSettled.PhasesMsEntry
-	nil,                           // 28: pagurus.raftlog.v1.Measured.PhasesMsEntry
-	(*timestamppb.Timestamp)(nil), // 29: google.protobuf.Timestamp
-	(*durationpb.Duration)(nil),   // 30: google.protobuf.Duration
+	(*PodVolume)(nil),             // 19: pagurus.raftlog.v1.PodVolume
+	(*Finding)(nil),               // 20: pagurus.raftlog.v1.Finding
+	(*Round)(nil),                 // 21: pagurus.raftlog.v1.Round
+	(*Measured)(nil),              // 22: pagurus.raftlog.v1.Measured
+	(*SnapshotHeader)(nil),        // 23: pagurus.raftlog.v1.SnapshotHeader
+	(*Address)(nil),               // 24: pagurus.raftlog.v1.Address
+	(*Record)(nil),                // 25: pagurus.raftlog.v1.Record
+	nil,                           // 26: pagurus.raftlog.v1.PreflightDone.PhasesMsEntry
+	nil,                           // 27: pagurus.raftlog.v1.Running.PhasesMsEntry
+	nil,                           // 28: pagurus.raftlog.v1.SourceSettled.PhasesMsEntry
+	nil,                           // 29: pagurus.raftlog.v1.Measured.PhasesMsEntry
+	(*timestamppb.Timestamp)(nil), // 30: google.protobuf.Timestamp
+	(*durationpb.Duration)(nil),   // 31: google.protobuf.Duration
 }
 var file_raftlog_v1_raftlog_proto_depIdxs = []int32{
-	29, // 0: pagurus.raftlog.v1.Entry.at:type_name -> google.protobuf.Timestamp
+	30, // 0: pagurus.raftlog.v1.Entry.at:type_name -> google.protobuf.Timestamp
 	1,  // 1: pagurus.raftlog.v1.Entry.created:type_name -> pagurus.raftlog.v1.Created
 	5,  // 2: pagurus.raftlog.v1.Entry.preflight_done:type_name -> pagurus.raftlog.v1.PreflightDone
 	8,  // 3: pagurus.raftlog.v1.Entry.decided:type_name -> pagurus.raftlog.v1.Decided
@@ -2585,34 +2660,35 @@ var file_raftlog_v1_raftlog_proto_depIdxs = []int32{
 	6,  // 14: pagurus.raftlog.v1.Entry.armed:type_name -> pagurus.raftlog.v1.Armed
 	7,  // 15: pagurus.raftlog.v1.Entry.disarmed:type_name -> pagurus.raftlog.v1.Disarmed
 	18, // 16: pagurus.raftlog.v1.Created.options:type_name -> pagurus.raftlog.v1.Options
-	19, // 17: pagurus.raftlog.v1.Created.blockers:type_name -> pagurus.raftlog.v1.Finding
+	20, // 17: pagurus.raftlog.v1.Created.blockers:type_name -> pagurus.raftlog.v1.Finding
 	2,  // 18: pagurus.raftlog.v1.Created.terms:type_name -> pagurus.raftlog.v1.Terms
 	3,  // 19: pagurus.raftlog.v1.Terms.placement:type_name -> pagurus.raftlog.v1.Candidate
-	19, // 20: pagurus.raftlog.v1.PreflightDone.blockers:type_name -> pagurus.raftlog.v1.Finding
-	19, // 21: pagurus.raftlog.v1.PreflightDone.warnings:type_name -> pagurus.raftlog.v1.Finding
-	25, // 22: pagurus.raftlog.v1.PreflightDone.phases_ms:type_name -> pagurus.raftlog.v1.PreflightDone.PhasesMsEntry
-	19, // 23: pagurus.raftlog.v1.Decided.blockers:type_name -> pagurus.raftlog.v1.Finding
-	21, // 24: pagurus.raftlog.v1.Decided.measured:type_name -> pagurus.raftlog.v1.Measured
-	26, // 25: pagurus.raftlog.v1.Running.phases_ms:type_name -> pagurus.raftlog.v1.Running.PhasesMsEntry
-	27, // 26: pagurus.raftlog.v1.SourceSettled.phases_ms:type_name -> pagurus.raftlog.v1.SourceSettled.PhasesMsEntry
-	20, // 27: pagurus.raftlog.v1.SourceSettled.post_copy:type_name -> pagurus.raftlog.v1.Round
-	30, // 28: pagurus.raftlog.v1.Options.max_downtime:type_name -> google.protobuf.Duration
-	20, // 29: pagurus.raftlog.v1.Measured.rounds:type_name -> pagurus.raftlog.v1.Round
-	28, // 30: pagurus.raftlog.v1.Measured.phases_ms:type_name -> pagurus.raftlog.v1.Measured.PhasesMsEntry
-	29, // 31: pagurus.raftlog.v1.Address.since:type_name -> google.protobuf.Timestamp
-	18, // 32: pagurus.raftlog.v1.Record.options:type_name -> pagurus.raftlog.v1.Options
-	19, // 33: pagurus.raftlog.v1.Record.blockers:type_name -> pagurus.raftlog.v1.Finding
-	19, // 34: pagurus.raftlog.v1.Record.warnings:type_name -> pagurus.raftlog.v1.Finding
-	21, // 35: pagurus.raftlog.v1.Record.measured:type_name -> pagurus.raftlog.v1.Measured
-	29, // 36: pagurus.raftlog.v1.Record.created:type_name -> google.protobuf.Timestamp
-	29, // 37: pagurus.raftlog.v1.Record.ended:type_name -> google.protobuf.Timestamp
-	2,  // 38: pagurus.raftlog.v1.Record.terms:type_name -> pagurus.raftlog.v1.Terms
-	8,  // 39: pagurus.raftlog.v1.Record.revoked:type_name -> pagurus.raftlog.v1.Decided
-	40, // [40:40] is the sub-list for method output_type
-	40, // [40:40] is the sub-list for method input_type
-	40, // [40:40] is the sub-list for extension type_name
-	40, // [40:40] is the sub-list for extension extendee
-	0,  // [0:40] is the sub-list for field type_name
+	20, // 20: pagurus.raftlog.v1.PreflightDone.blockers:type_name -> pagurus.raftlog.v1.Finding
+	20, // 21: pagurus.raftlog.v1.PreflightDone.warnings:type_name -> pagurus.raftlog.v1.Finding
+	26, // 22: pagurus.raftlog.v1.PreflightDone.phases_ms:type_name -> pagurus.raftlog.v1.PreflightDone.PhasesMsEntry
+	20, // 23: pagurus.raftlog.v1.Decided.blockers:type_name -> pagurus.raftlog.v1.Finding
+	22, // 24: pagurus.raftlog.v1.Decided.measured:type_name -> pagurus.raftlog.v1.Measured
+	27, // 25: pagurus.raftlog.v1.Running.phases_ms:type_name -> pagurus.raftlog.v1.Running.PhasesMsEntry
+	28, // 26: pagurus.raftlog.v1.SourceSettled.phases_ms:type_name -> pagurus.raftlog.v1.SourceSettled.PhasesMsEntry
+	21, // 27: pagurus.raftlog.v1.SourceSettled.post_copy:type_name -> pagurus.raftlog.v1.Round
+	31, // 28: pagurus.raftlog.v1.Options.max_downtime:type_name -> google.protobuf.Duration
+	19, // 29: pagurus.raftlog.v1.Options.pod_volumes:type_name -> pagurus.raftlog.v1.PodVolume
+	21, // 30: pagurus.raftlog.v1.Measured.rounds:type_name -> pagurus.raftlog.v1.Round
+	29, // 31: pagurus.raftlog.v1.Measured.phases_ms:type_name -> pagurus.raftlog.v1.Measured.PhasesMsEntry
+	30, // 32: pagurus.raftlog.v1.Address.since:type_name -> google.protobuf.Timestamp
+	18, // 33: pagurus.raftlog.v1.Record.options:type_name -> pagurus.raftlog.v1.Options
+	20, // 34: pagurus.raftlog.v1.Record.blockers:type_name -> pagurus.raftlog.v1.Finding
+	20, // 35: pagurus.raftlog.v1.Record.warnings:type_name -> pagurus.raftlog.v1.Finding
+	22, // 36: pagurus.raftlog.v1.Record.measured:type_name -> pagurus.raftlog.v1.Measured
+	30, // 37: pagurus.raftlog.v1.Record.created:type_name -> google.protobuf.Timestamp
+	30, // 38: pagurus.raftlog.v1.Record.ended:type_name -> google.protobuf.Timestamp
+	2,  // 39: pagurus.raftlog.v1.Record.terms:type_name -> pagurus.raftlog.v1.Terms
+	8,  // 40: pagurus.raftlog.v1.Record.revoked:type_name -> pagurus.raftlog.v1.Decided
+	41, // [41:41] is the sub-list for method output_type
+	41, // [41:41] is the sub-list for method input_type
+	41, // [41:41] is the sub-list for extension type_name
+	41, // [41:41] is the sub-list for extension extendee
+	0,  // [0:41] is the sub-list for field type_name
 }
 
 func init() { file_raftlog_v1_raftlog_proto_init() }
@@ -2643,7 +2719,7 @@ func file_raftlog_v1_raftlog_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_raftlog_v1_raftlog_proto_rawDesc), len(file_raftlog_v1_raftlog_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   29,
+			NumMessages:   30,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

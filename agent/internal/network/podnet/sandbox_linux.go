@@ -59,7 +59,13 @@ func Unsupported() (string, error) {
 	if _, foreign, err := tables(); foreign || err != nil {
 		return rules, err
 	}
-	return "", nil
+	routes, err := mainRoutes()
+	for _, r := range routes {
+		if r.Type == unix.RTN_BLACKHOLE || r.Type == unix.RTN_UNREACHABLE || r.Type == unix.RTN_PROHIBIT {
+			return fmt.Sprint("a route that blocks ", r.Dst), nil
+		}
+	}
+	return "", err
 }
 
 // tables lists the sandbox's nftables tables that belong to Pagurus, and reports whether there are others.
@@ -73,8 +79,12 @@ func tables() (ours []*nftables.Table, foreign bool, err error) {
 	return ours, len(ours) < len(all), err
 }
 
+func mainRoutes() ([]netlink.Route, error) {
+	return dump.Whole(func() ([]netlink.Route, error) { return netlink.RouteList(nil, unix.AF_INET) })
+}
+
 func defaultGateway() (gateway netip.Addr, uplink *net.Interface, err error) {
-	routes, err := dump.Whole(func() ([]netlink.Route, error) { return netlink.RouteList(nil, unix.AF_INET) })
+	routes, err := mainRoutes()
 	for _, r := range routes {
 		if gateway, ok := netip.AddrFromSlice(r.Gw); ok && (r.Dst == nil || r.Dst.String() == "0.0.0.0/0") {
 			uplink, err := net.InterfaceByIndex(r.LinkIndex)

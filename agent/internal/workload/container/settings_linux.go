@@ -97,7 +97,7 @@ func addLimits(all settings.Set, pid int, pids bool) error {
 }
 
 // Settings implements [sandbox.Comparer] for a manager whose configuration is copied as it is.
-func (Base) Settings(_ context.Context, f *sandbox.Found) (settings.Set, error) {
+func (Base) Settings(_ context.Context, f *sandbox.Found, _ *sandbox.Member) (settings.Set, error) {
 	return Configuration(f)
 }
 

@@ -161,7 +161,7 @@ func pinHostname(spec *anypb.Any) error {
 }
 
 // Settings implements [sandbox.Comparer].
-func (Manager) Settings(_ context.Context, f *sandbox.Found) (settings.Set, error) {
+func (Manager) Settings(_ context.Context, f *sandbox.Found, _ *sandbox.Member) (settings.Set, error) {
 	all, err := container.Configuration(f)
 	if err == nil && all["config.hostname"] == "" && all["config.linux.namespaces[uts]"] != "" { // see pinHostname
 		all["config.hostname"], err = os.Hostname()

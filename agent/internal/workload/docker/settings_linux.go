@@ -37,7 +37,7 @@ var defaults = settings.Keys(
 func (Manager) Defaults() *regexp.Regexp { return defaults }
 
 // Settings implements [sandbox.Comparer].
-func (Manager) Settings(ctx context.Context, f *sandbox.Found) (settings.Set, error) {
+func (Manager) Settings(ctx context.Context, f *sandbox.Found, _ *sandbox.Member) (settings.Set, error) {
 	var inspected json.RawMessage
 	var v version
 	all, err := container.Configuration(f)

@@ -15,6 +15,7 @@ import (
 	"github.com/pagurus-project/pagurus/agent/internal/workload/container"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/oci"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
+	"github.com/pagurus-project/pagurus/agent/internal/workload/storage"
 	"github.com/pagurus-project/pagurus/internal/podop"
 	"github.com/pagurus-project/pagurus/internal/procfs"
 	"github.com/pagurus-project/pagurus/migrate"
@@ -43,6 +44,7 @@ type containerSpec struct {
 	Dir string
 	// Revisions maps each volume that the kubelet writes, relative to Dir, to the directory that has its files.
 	Revisions map[string]string
+	Tunables  map[string]string `json:",omitempty"` // of the pod's network
 }
 
 // Claim implements [container.Manager].
@@ -75,14 +77,24 @@ func (Manager) Describe(ctx context.Context, f *sandbox.Found, o migrate.Options
 	case !s.Has("net") || !s.Has("ipc"):
 		return sandbox.Refusef(hintEvict, "pod %s shares a namespace with its node", t.pod())
 	}
+	m.Replacement = &sandbox.Replacement{From: o.FromPod, To: o.ToPod, Volumes: o.PodVolumes}
 	spec, err := t.describe(ctx, s, m)
 	if err != nil {
 		return err
+	}
+	if len(o.PodVolumes) > 0 {
+		m.Require(sandbox.FeatureClaims)
+		m.Complete = func(ctx context.Context, _ *storage.Plan) error { return measureClaims(ctx, m) }
+	}
+	if o.ToPod == "" {
+		m.Block(t.predictSettings(m, o))
 	}
 	err = sandbox.InNetwork(t.pid, func() error {
 		what, err := podnet.Unsupported()
 		if err == nil && what != "" {
 			err = sandbox.Refusef(hintEvict, "pod %s has %s", t.pod(), what)
+		} else if err == nil {
+			spec.Tunables, err = podnet.Tunables()
 		}
 		return err
 	})
@@ -93,7 +105,7 @@ func (Manager) Describe(ctx context.Context, f *sandbox.Found, o migrate.Options
 	if err != nil {
 		return err
 	}
-	spec.Containers, m.Replacement = convert.Each(all, (*task).name), &sandbox.Replacement{From: o.FromPod, To: o.ToPod}
+	spec.Containers = convert.Each(all, (*task).name)
 	m.Spec, err = json.Marshal(spec)
 	return err
 }
@@ -128,7 +140,10 @@ func (t *task) describe(ctx context.Context, s *sandbox.Sandbox, m *sandbox.Memb
 
 // Check implements [sandbox.Manager].
 func (k Manager) Check(_ context.Context, in *sandbox.Instance) error {
-	_, _, err := k.placeholder(in)
+	_, spec, err := k.placeholder(in)
+	if spec.Replacement != nil && spec.Replacement.To == "" { // a check has no replacement
+		return nil
+	}
 	return err
 }
 
@@ -180,7 +195,7 @@ func (k Manager) Verify(ctx context.Context, s *sandbox.Sandbox, m *sandbox.Memb
 	if err != nil {
 		return err
 	}
-	own := &sandbox.Member{Instance: m.Instance}
+	own := &sandbox.Member{Instance: m.Instance, Attachments: sandbox.Attachments{Replacement: m.Replacement}}
 	here, err := t.describe(ctx, s, own)
 	if err != nil {
 		return err
@@ -198,18 +213,15 @@ func (k Manager) Verify(ctx context.Context, s *sandbox.Sandbox, m *sandbox.Memb
 			return sandbox.Refusef("use a subPath that does not change", "container %s would mount another directory of volume %s at %s", t.name(), v.Name, v.Path)
 		}
 	}
-	m.Dirs = make(map[string]string)
-	for _, v := range m.InPlace {
-		if m.Dirs[v.Name] = filepath.Join(here.Dir, "volumes", emptyDirPlugin, v.Name); !sandbox.ValidName(v.Name) || !command.Exists(m.Dirs[v.Name]) {
-			return fmt.Errorf("the replacement pod has no emptyDir volume %q", v.Name)
-		}
+	if err := cmp.Or(t.provideVolumes(m, here.Dir), t.restorePinned(m.Pinned, own.Pinned)); err != nil {
+		return err
 	}
 	for volume, revision := range here.Revisions {
 		if err := renameRevision(filepath.Join(here.Dir, volume), revision, wanted.Revisions[volume]); err != nil {
 			return fmt.Errorf("preparing volume %s: %w", filepath.Base(volume), err)
 		}
 	}
-	return nil
+	return sandbox.InNetwork(t.pid, func() error { return podnet.Tune(wanted.Tunables) })
 }
 
 // Finish implements [sandbox.Manager].

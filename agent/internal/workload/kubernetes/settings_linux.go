@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"maps"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -19,6 +20,7 @@ import (
 	"github.com/pagurus-project/pagurus/agent/internal/workload/container"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/sandbox"
 	"github.com/pagurus-project/pagurus/agent/internal/workload/settings"
+	"github.com/pagurus-project/pagurus/migrate"
 )
 
 // podSpecific are the settings that differ between a pod and its replacement. The migrated processes keep their arguments
@@ -34,14 +36,18 @@ var runtimeDefaults = settings.Keys(
 func (Manager) Defaults() *regexp.Regexp { return runtimeDefaults }
 
 // Settings implements [sandbox.Comparer]. They include the content of ConfigMaps and Secrets, and the storage behind claims.
-func (Manager) Settings(ctx context.Context, f *sandbox.Found) (settings.Set, error) {
+func (Manager) Settings(ctx context.Context, f *sandbox.Found, m *sandbox.Member) (settings.Set, error) {
 	all, err1 := container.Configuration(f)
 	t, err2 := taskOf(f)
 	if err := errors.Join(err1, err2); err != nil {
 		return nil, err
 	}
 	all.Delete(podSpecific)
-	mounts, err := t.volumeMounts()
+	claims, err := t.claims(m.Replacement)
+	if err != nil {
+		return nil, err
+	}
+	mounts, err := t.volumeMounts(claims)
 	if err != nil {
 		return nil, err
 	}
@@ -59,11 +65,30 @@ func (Manager) Settings(ctx context.Context, f *sandbox.Found) (settings.Set, er
 		}
 	}
 	all[settings.Version], err = t.runtimeVersion(ctx)
-	return all, errors.Join(err, t.addHosts(all), t.addDevFiles(all))
+	return all, errors.Join(err, t.addHosts(all, true), t.addDevFiles(all))
+}
+
+// standardEntries are the settings of addHosts and addDevFiles that every container has.
+var standardEntries = regexp.MustCompile(`^the (file /dev/(console|fd|full|null|ptmx|random|std(in|out|err)|tty|urandom|zero)|line \S+( localhost| ip6-\S+)+ of /etc/hosts)$`)
+
+// predictSettings is for a check, which has no replacement to compare with. It finds what a program has added to /etc/hosts and /dev.
+func (t *task) predictSettings(m *sandbox.Member, o migrate.Options) error {
+	added := make(settings.Set)
+	err := errors.Join(t.addHosts(added, false), t.addDevFiles(added))
+	added.Delete(standardEntries)
+	for _, path := range m.Mounts {
+		for ; path != "/"; path = filepath.Dir(path) {
+			delete(added, "the file "+path)
+		}
+	}
+	if err != nil || len(added) == 0 {
+		return err
+	}
+	return m.Degrade(o, "remove them", "container %s has entries that a replacement would lack: %s", m.Name, migrate.Clip(strings.Join(slices.Sorted(maps.Keys(added)), "; "), 500))
 }
 
 // addHosts adds the entries of /etc/hosts but the pod's own. An entry point may have added some.
-func (t *task) addHosts(all settings.Set) error {
+func (t *task) addHosts(all settings.Set, withAliases bool) error {
 	var own []netip.Addr
 	err := sandbox.InNetwork(t.pid, func() (err error) { own, err = podnet.Addresses(); return err })
 	if err != nil {
@@ -76,6 +101,9 @@ func (t *task) addHosts(all settings.Set) error {
 	defer file.Close()
 	text, err := io.ReadAll(io.LimitReader(file, 64<<10))
 	for line := range strings.Lines(string(text)) {
+		if !withAliases && strings.HasPrefix(line, "# Entries added by HostAliases") {
+			break
+		}
 		words := append(strings.Fields(line), "")
 		if address, invalid := netip.ParseAddr(words[0]); invalid == nil && !slices.Contains(own, address) {
 			all["the line "+strings.Join(words, " ")+"of /etc/hosts"] = "present"

@@ -7,6 +7,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 
 	"github.com/opencontainers/runtime-spec/specs-go"
@@ -27,17 +28,19 @@ const (
 	downwardAPIPlugin = "kubernetes.io~downward-api"
 
 	imageVolume = "image"    // a VOLUME of the image, which containerd creates for each container
-	external    = "external" // a claim, or any other mount that must lead to the same storage on both nodes
+	copiedClaim = "claim"    // a persistent volume that is copied
+	external    = "external" // any other claim or mount, which must lead to the same storage on both nodes
 )
 
 // A volumeMount is a bind mount of a container, other than the files that each pod gets anew.
 type volumeMount struct {
 	specs.Mount
-	kind string // a plugin, imageVolume or external
-	dir  string // of the whole volume, if the kind is a plugin
+	kind string // a plugin, imageVolume, copiedClaim or external
+	// name and dir are those of the whole volume, if the kind is a plugin or copiedClaim.
+	name, dir string
 }
 
-func (t *task) volumeMounts() (all []volumeMount, err error) {
+func (t *task) volumeMounts(claims []persistentVolume) (all []volumeMount, err error) {
 	podDir, err := t.kubeletDir()
 	if err != nil {
 		return nil, err
@@ -62,6 +65,15 @@ func (t *task) volumeMounts() (all []volumeMount, err error) {
 				}
 			}
 		}
+		if v.name = filepath.Base(v.dir); v.kind == external && len(claims) > 0 {
+			l, err := sandbox.Locate(m.Source)
+			if err != nil {
+				return nil, err
+			}
+			if at := slices.IndexFunc(claims, func(c persistentVolume) bool { return c.Contains(l) }); at >= 0 {
+				v.kind, v.name, v.dir = copiedClaim, claims[at].name, claims[at].dir
+			}
+		}
 		all = append(all, v)
 	}
 	return all, nil
@@ -69,21 +81,27 @@ func (t *task) volumeMounts() (all []volumeMount, err error) {
 
 // describeVolumes adds the volumes that are copied to a member, and returns containerSpec.Revisions.
 func (t *task) describeVolumes(m *sandbox.Member) (map[string]string, error) {
-	all, err := t.volumeMounts()
+	claims, err := t.claims(m.Replacement)
+	if err != nil {
+		return nil, err
+	}
+	for _, c := range claims { // it may be that only an init container mounts one
+		m.Volumes = append(m.Volumes, sandbox.Volume{Name: c.name, Dir: c.dir})
+	}
+	all, err := t.volumeMounts(claims)
 	if err != nil {
 		return nil, err
 	}
 	revisions := make(map[string]string)
 	for _, v := range all {
-		name := filepath.Base(v.dir)
-		switch v.kind {
+		switch name := v.name; v.kind {
 		case external:
 			m.Claims = append(m.Claims, storage.Claim{Source: v.Source, Container: t.name(), Path: v.Destination})
 		case imageVolume:
 			var path string
 			path, err = t.resolve(v.Destination)
 			m.Layers = append(m.Layers, path)
-		case emptyDirPlugin:
+		case emptyDirPlugin, copiedClaim:
 			path, err1 := t.resolve(v.Destination)
 			subpath, err2 := v.subpath()
 			m.Volumes, err = append(m.Volumes, sandbox.Volume{Name: name, Path: path, Subpath: subpath, Dir: v.dir}), errors.Join(err1, err2)
@@ -91,12 +109,31 @@ func (t *task) describeVolumes(m *sandbox.Member) (map[string]string, error) {
 			place := storage.Managed{Name: "volume " + name, Class: migrate.DataStays, Reason: "the kubelet writes it for each pod"}
 			m.Generated = append(m.Generated, place)
 			revisions[filepath.Join("volumes", v.kind, name)], err = os.Readlink(filepath.Join(v.dir, revisionLink))
+			err = cmp.Or(err, v.pin(m))
 		}
 		if err != nil {
 			return nil, fmt.Errorf("inspecting the volume at %s of container %s: %w", v.Destination, t.name(), err)
 		}
 	}
 	return revisions, nil
+}
+
+// provideVolumes finds the replacement's directory for each volume that is copied.
+func (t *task) provideVolumes(m *sandbox.Member, podDir string) error {
+	claims, err := t.claims(m.Replacement)
+	if err != nil || len(m.InPlace) == 0 {
+		return err
+	}
+	m.Dirs = make(map[string]string)
+	for _, c := range claims {
+		m.Dirs[c.name] = c.dir
+	}
+	for _, v := range m.InPlace {
+		if m.Dirs[v.Name] = cmp.Or(m.Dirs[v.Name], filepath.Join(podDir, "volumes", emptyDirPlugin, v.Name)); !sandbox.ValidName(v.Name) || !command.Exists(m.Dirs[v.Name]) {
+			return fmt.Errorf("the replacement pod has no volume %q", v.Name)
+		}
+	}
+	return checkRoom(claims, m.Needs)
 }
 
 func (v volumeMount) subpath() (string, error) {

@@ -53,7 +53,7 @@ var podVarying = settings.Keys(
 func (Manager) Defaults() *regexp.Regexp { return defaults }
 
 // Settings implements [sandbox.Comparer].
-func (Manager) Settings(ctx context.Context, f *sandbox.Found) (settings.Set, error) {
+func (Manager) Settings(ctx context.Context, f *sandbox.Found, _ *sandbox.Member) (settings.Set, error) {
 	podman := clientOf(f)
 	all, err1 := container.Configuration(f)
 	config, err2 := oci.ReadConfig(f.Bundle)

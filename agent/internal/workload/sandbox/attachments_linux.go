@@ -7,6 +7,8 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
+
+	"github.com/pagurus-project/pagurus/migrate"
 )
 
 // Attachments are the parts of a container's Spec that have the same form for all managers. They are a stored format.
@@ -30,12 +32,15 @@ type Bind struct {
 }
 
 // A Replacement has the UIDs of a Kubernetes pod and of the pod that it migrates into. To is empty in a check.
-type Replacement struct{ From, To string }
+type Replacement struct {
+	From, To string
+	Volumes  []migrate.PodVolume `json:",omitempty"`
+}
 
 // A Volume is one mount of a named directory that the manager provides.
 type Volume struct {
 	Name string `json:"name"`
-	Path string `json:"path"` // in the container; empty if only a stopped container of its project mounts it
+	Path string `json:"path"` // in the container; empty if only a stopped container of its project or pod mounts it
 	// External says that its content is not copied: it is not local, or read-only and large.
 	External bool   `json:"external,omitempty"`
 	ReadOnly bool   `json:"read_only,omitempty"`

@@ -36,6 +36,11 @@ type Location struct {
 	FSType       string
 }
 
+// Contains reports whether another location is the same or lies below it.
+func (l Location) Contains(other Location) bool {
+	return l.Major == other.Major && l.Minor == other.Minor && Below(strings.TrimSuffix(l.Path, "/"), other.Path)
+}
+
 // Locate finds a directory of the host.
 func Locate(dir string) (l Location, err error) {
 	dir, err1 := filepath.EvalSymlinks(dir)

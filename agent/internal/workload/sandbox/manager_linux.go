@@ -48,7 +48,7 @@ type Start struct {
 
 // A Comparer is a Manager whose running containers must have equal settings on both hosts.
 type Comparer interface {
-	Settings(ctx context.Context, f *Found) (settings.Set, error)
+	Settings(ctx context.Context, f *Found, m *Member) (settings.Set, error)
 	// Defaults matches the settings that may differ between versions of the manager. It may return nil.
 	Defaults() *regexp.Regexp
 }

@@ -14,6 +14,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"reflect"
 	"regexp"
 	"slices"
 	"strings"
@@ -84,7 +85,14 @@ type Member struct {
 type Planned struct {
 	Storage  []byte `json:",omitempty"` // the encoded plan, with the first member of a workload
 	HostDirs []Bind `json:",omitempty"` // the host's directories among Carried
+	// Needs has the sizes of a pod's persistent volumes by name, with its first container.
+	Needs map[string]Usage `json:",omitempty"`
+	// Pinned has the content of the single files that a pod's container mounts from a ConfigMap or Secret, by path.
+	Pinned map[string][]byte `json:",omitempty"`
 }
+
+// A Usage is an amount of space in a file system.
+type Usage struct{ Bytes, Inodes uint64 }
 
 // AddBind notes a bind mount.
 func (m *Member) AddBind(source, path string, writable bool) {
@@ -140,7 +148,7 @@ func (s *Sandbox) Encode() (image.Workload, error) {
 			return w, err
 		}
 	}
-	if m.Storage != nil || m.HostDirs != nil {
+	if !reflect.ValueOf(m.Planned).IsZero() {
 		if w.Spec, err = withFields(w.Spec, map[string]any{plannedKey: m.Planned}); err != nil {
 			return w, err
 		}
@@ -218,11 +226,14 @@ const (
 	FeatureService  = "service" // a systemd service runs the container
 )
 
-// FeatureNoMain is a unit without a main process, which release 630bfb39 lacks too.
-const FeatureNoMain = "no-main-process"
+// The features that release 630bfb39 lacks too.
+const (
+	FeatureNoMain = "no-main-process" // of a unit
+	FeatureClaims = "persistent-volumes"
+)
 
 // Features lists them.
-var Features = []string{FeatureCrun, FeatureNetworks, FeaturePod, FeatureService, FeatureNoMain}
+var Features = []string{FeatureCrun, FeatureNetworks, FeaturePod, FeatureService, FeatureNoMain, FeatureClaims}
 
 // Fresh returns the carried directories whose content on the destination is of no value: new volumes, and tmpfs mounts.
 // It needs the field Volumes in the Spec of a manager that has volumes.
