@@ -45,5 +45,7 @@ Create the lab with --bare, because the Helm chart brings its own daemons.`,
 	cmd.Flags().StringArrayVar(&o.Programs, "program", nil, "`PROGRAM` to add to the test image, with its libraries (repeatable)")
 	cmd.Flags().StringVar(&o.ProxyMode, "proxy-mode", "iptables", "`MODE` of kube-proxy: iptables or nftables")
 	cmd.Flags().BoolVar(&o.Flannel, "flannel", false, "run Flannel, a network policy enforcer and CoreDNS")
+	cmd.Flags().StringArrayVar(&o.Files, "file", nil, "absolute `PATH` of a file or directory to add to the test image (repeatable)")
+	cmd.Flags().BoolVar(&o.LocalPath, "local-path", false, "run local-path-provisioner, as the default StorageClass")
 	return cmd
 }

@@ -45,10 +45,13 @@ var Programs = []string{"etcd", "kube-apiserver", "kube-controller-manager", "ku
 // Options describe a cluster.
 type Options struct {
 	Programs  []string // to add to /bin of the image, with their libraries
+	Files     []string // likewise, but at their own paths; a directory is added whole
 	Images    []string // further archives to import on every node
 	ProxyMode string   // of kube-proxy: iptables, which is the default, or nftables
 	// Flannel replaces the routes between the nodes by its overlay, enforces network policies, and runs CoreDNS beside the control plane.
 	Flannel bool
+	// LocalPath runs the [Provisioner], for the default StorageClass local-path.
+	LocalPath bool
 	// Wrapper is that of the lab's agents. If it is empty, containerd does not know Pagurus.
 	Wrapper string
 }
@@ -81,6 +84,9 @@ func Up(ctx context.Context, l *lab.Lab, o Options) (*Cluster, error) {
 	nodes, programs := l.Hosts(), Programs
 	if o.Flannel {
 		programs = slices.Concat(programs, FlannelPrograms)
+	}
+	if o.LocalPath {
+		programs = append(slices.Clip(programs), Provisioner)
 	}
 	for _, name := range programs {
 		if _, err := exec.LookPath(name); err != nil {
@@ -150,6 +156,7 @@ func (c *Cluster) startControlPlane(ctx context.Context) error {
 		return err
 	}
 	return errors.Join(
+		c.startStorage(ctx),
 		daemon(ctx, h, "kube-controller-manager", "--kubeconfig", c.file("controllers.conf"), "--leader-elect=false", "--secure-port=0", "--kube-api-qps=200",
 			"--use-service-account-credentials", "--root-ca-file", cert, "--flex-volume-plugin-dir", Home+"/flex"),
 		daemon(ctx, h, "kube-scheduler", "--kubeconfig", c.file("scheduler.conf"), "--leader-elect=false", "--secure-port=0"))

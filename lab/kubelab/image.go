@@ -1,8 +1,11 @@
 package kubelab
 
 import (
+	"bytes"
 	"cmp"
+	"debug/elf"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"os/exec"
@@ -35,16 +38,32 @@ func (c *Cluster) writeImage() error {
 		content, failed := os.ReadFile(path)
 		root[name], err = &fstest.MapFile{Data: content}, errors.Join(err, failed)
 	}
+	addProgram := func(name, path string) {
+		if add(name, path); bytes.HasPrefix(root[name].Data, []byte(elf.ELFMAG)) {
+			libraries, _ := exec.Command("ldd", path).Output() // fails for a static program
+			for _, match := range libraryPath.FindAllStringSubmatch(string(libraries), -1) {
+				add(filepath.Clean(match[1])[1:], match[1])
+			}
+		}
+	}
 	for _, program := range append([]string{"busybox"}, c.options.Programs...) {
 		path, err := exec.LookPath(program)
 		if err != nil {
 			return err
 		}
-		add("bin/"+filepath.Base(path), path)
-		libraries, _ := exec.Command("ldd", path).Output() // fails for a static program
-		for _, match := range libraryPath.FindAllStringSubmatch(string(libraries), -1) {
-			add(filepath.Clean(match[1])[1:], match[1])
+		addProgram("bin/"+filepath.Base(path), path)
+	}
+	for _, top := range c.options.Files {
+		if !filepath.IsAbs(top) {
+			return fmt.Errorf("%s is not an absolute path", top)
 		}
+		failed := filepath.WalkDir(filepath.Clean(top), func(path string, _ fs.DirEntry, err error) error {
+			if info, dangling := os.Stat(path); dangling == nil && info.Mode().IsRegular() {
+				addProgram(path[1:], path)
+			}
+			return err
+		})
+		err = errors.Join(err, failed)
 	}
 	if err != nil {
 		return err
