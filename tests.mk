@@ -163,22 +163,29 @@ test-versions: ## a cluster that mixes this tree with revision OLD (git)
 test-versions-older: ## the same with the release before the latest
 	@$(MAKE) --no-print-directory test-versions OLD=$(PREVIOUS_RELEASE)
 
-KUBE_FAULTS   := ^Test(Kill|ReplaceCoordinators|Schedules)$$
+KUBE_FAULTS   := ^Test(Kill|ReplaceCoordinators)$$
 KUBE_PLATFORM := ^Test(Address|Platform|Upgrade)$$
 KUBE_DRAIN    := ^Test(Drain|Helm|Guide)$$
+KUBE_VOLUMES  := ^Test(Databases|Volumes)$$
 
 test-kube: ## moves and refusals of pods in a real Kubernetes cluster
-	$(call gotest,-C kube ./... -skip '$(KUBE_FAULTS)|$(KUBE_PLATFORM)|$(KUBE_DRAIN)')
+	$(call gotest,-C kube ./... -skip '$(KUBE_FAULTS)|$(KUBE_PLATFORM)|$(KUBE_DRAIN)|$(KUBE_VOLUMES)|^TestSchedules$$')
 	tools/generate-kube --check
 
 test-kube-drain: ## drains, the chart and the guide in that cluster
 	$(call gotest,-C kube ./e2e -run '$(KUBE_DRAIN)')
 
+test-kube-volumes: ## databases and other pods with claims
+	$(call gotest,-C kube ./e2e -run '$(KUBE_VOLUMES)')
+
 test-kube-platform: ## former addresses, Flannel with policies and DNS, and the upgrade from revision OLD (git)
 	$(call gotest,-C kube ./e2e -run '$(KUBE_PLATFORM)' -old $(OLD))
 
-test-kube-faults: ## killed components and lost nodes, and the controller's seeded schedules
-	$(call gotest,-C kube -p 1 ./... -run '$(KUBE_FAULTS)')
+test-kube-faults: ## killed components and lost nodes
+	$(call gotest,-C kube ./e2e -run '$(KUBE_FAULTS)')
+
+test-kube-schedules: ## the controller's seeded schedules, under a real API server
+	$(call gotest,-C kube ./internal/controller,TestSchedules)
 
 VM_61   := ^TestDebianKernel$$
 VM_PAIR := ^TestTwoKernels$$

@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 	"testing"
 	"time"
@@ -42,6 +43,46 @@ func BenchmarkDowntime(b *testing.B) {
 		b.Logf("%s: %.1f to %.1f ms; the median has the phases %v", name, all[0].DowntimeMS, all[len(all)-1].DowntimeMS, median.PhasesMS)
 	}
 	b.ReportMetric(medians["pod"]/medians["plain"], "ratio")
+	b.ReportMetric(0, "ns/op")
+}
+
+// BenchmarkClaim migrates two pods in turn, and compares the medians of each freeze. One has an empty claim. The other has 5 GiB
+// in open files, and rewrites random pages of them at 5 MiB/s.
+func BenchmarkClaim(b *testing.B) {
+	c := newCluster(b)
+	gibibytes := map[string]int{"empty": 0, "full": 5}
+	for app, n := range gibibytes {
+		c.applyf("{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: %s}, spec: {%s}}", app, claimSpec)
+		c.workload("Pod", app, fmt.Sprintf(`volumes: [{name: v, persistentVolumeClaim: {claimName: %s}}],
+			containers: [{name: main, %s, command: [rewriter, -gibibytes=%d, /v], volumeMounts: [{name: v, mountPath: /v}]}]`, app, withImage, n))
+		c.await("the files", func() bool { return c.logOf(app, "main")() == "ready" })
+	}
+	freezes := make(map[string][]float64)
+	for b.Loop() {
+		for app := range gibibytes {
+			m := c.start(app, v1alpha1.Spec{})
+			_, err := c.Run(b.Context(), "kubectl", "wait", "podmigration/"+m.Name, "--for=condition=Finished", "--timeout=10m")
+			c.check(err)
+			c.awaitPhase(m, v1alpha1.Succeeded)
+			var second migrate.Report
+			_, _, err = c.bed.Run(c.ctx(), &second, "show", m.Status.Step.Migration)
+			c.check(err)
+			for step, ms := range map[string]float64{"-1": m.Status.Downtime.Seconds()*1000 - second.DowntimeMS, "-2": second.DowntimeMS} {
+				freezes[app+step] = append(freezes[app+step], ms)
+			}
+			c.kubectl("patch", "pv", m.Status.Volumes[0].From, "-p", `{"spec": {"persistentVolumeReclaimPolicy": "Delete"}}`)
+			c.await("the old volume to go", func() bool { return c.volumes("pagurus.io/replaced") == "" })
+		}
+	}
+	b.Logf("%v\n%s", freezes, c.sh(`migratectl migrations --json | jq -c '.. | select(.phases_ms?) | [.from, .to, .bytes, .rounds[-1].pages, (.phases_ms | map_values(round))]'`))
+	median := func(name string) float64 {
+		ms := slices.Sorted(slices.Values(freezes[name]))[len(freezes[name])/2]
+		b.ReportMetric(ms, name+"-ms")
+		return ms
+	}
+	for _, step := range []string{"-1", "-2"} {
+		b.ReportMetric(median("full"+step)/median("empty"+step), "ratio"+step)
+	}
 	b.ReportMetric(0, "ns/op")
 }
 

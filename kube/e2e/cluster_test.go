@@ -53,7 +53,7 @@ var build = sync.OnceValue(func() (err error) {
 	if bin, err = os.MkdirTemp("", "pagurus-bin-"); err != nil {
 		return err
 	}
-	script := `make image DIST="$0" && cp "$0"/image/usr/bin/* "$0" && go build -C kube -o "$0" ./e2e/checker`
+	script := `make image DIST="$0" && cp "$0"/image/usr/bin/* "$0" && go build -C kube -o "$0" ./e2e/checker ./e2e/rewriter`
 	cmd := exec.Command("sh", "-c", script, bin)
 	cmd.Dir, cmd.Env = root, append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := cmd.CombinedOutput(); err != nil {
@@ -91,7 +91,7 @@ func prerequisites(t testing.TB) {
 	if err := build(); err != nil {
 		t.Fatal(err)
 	}
-	for _, name := range slices.Concat([]string{"helm", "redis-server"}, kubelab.Programs, kubelab.FlannelPrograms) {
+	for _, name := range slices.Concat([]string{"helm", "redis-server", kubelab.Provisioner}, kubelab.Programs, kubelab.FlannelPrograms) {
 		testenv.Tool(t, name)
 	}
 }
@@ -109,7 +109,7 @@ func bareCluster(t testing.TB, hosts int, o kubelab.Options) *cluster {
 		}
 		c.check(l.Down(c.ctx()))
 	})
-	o.Programs = append(o.Programs, "redis-server", "redis-cli", "checker")
+	o.Programs = append(o.Programs, "redis-server", "redis-cli", "checker", "rewriter")
 	c.Cluster, err = kubelab.Up(c.ctx(), l, o)
 	c.check(err)
 	config, err := clientcmd.BuildConfigFromFlags("", c.Kubeconfig())
@@ -126,13 +126,19 @@ func bareCluster(t testing.TB, hosts int, o kubelab.Options) *cluster {
 
 // newCluster has Pagurus on its hosts, where a test can kill each daemon. The controller has only the chart's permissions.
 func newCluster(t testing.TB) *cluster {
-	c := bareCluster(t, 3, kubelab.Options{Wrapper: kubelab.AgentWrapper})
-	c.install(external)
-	kubeconfig, err := c.WriteKubeconfig("pagurus", c.kubectl("create", "token", "-n", system, "pagurus-controller", "--duration=24h"))
-	c.check(err)
-	c.check(c.controller().Run(c.ctx(), bin+"/migrate-kube", "controller", "--kubeconfig", kubeconfig, "-n", system, "--socket", lab.AgentSocket, "--linger=0s", "--leader-elect=false"))
+	c := bareCluster(t, 3, kubelab.Options{Wrapper: kubelab.AgentWrapper, LocalPath: true})
+	kubeconfig := c.installExternal()
+	c.check(c.controller().Run(c.ctx(), bin+"/migrate-kube", "controller", "--kubeconfig", kubeconfig, "-n", system, "--socket", lab.AgentSocket, "--linger=0s", "--volumes", "--leader-elect=false"))
 	c.awaitWebhook()
 	return c
+}
+
+// installExternal returns the controller's kubeconfig.
+func (c *cluster) installExternal() string {
+	c.install(external, "volumes.enabled=true")
+	kubeconfig, err := c.WriteKubeconfig("pagurus", c.kubectl("create", "token", "-n", system, "pagurus-controller", "--duration=24h"))
+	c.check(err)
+	return kubeconfig
 }
 
 func (c *cluster) awaitWebhook() {

@@ -198,7 +198,13 @@ type checker func() string
 
 func (c *cluster) checkerOnHost(host string, args ...string) checker {
 	c.t.Helper()
-	p, err := c.bed.Start(c.ctx(), host, append([]string{"$BIN/checker"}, args...)...)
+	return c.lastLineOf(host, append([]string{"$BIN/checker"}, args...)...)
+}
+
+// lastLineOf starts a program that prints what checker does.
+func (c *cluster) lastLineOf(host string, args ...string) checker {
+	c.t.Helper()
+	p, err := c.bed.Start(c.ctx(), host, args...)
 	c.check(err)
 	c.t.Cleanup(func() {
 		if p.Alive() {

@@ -28,6 +28,13 @@ func (c *cluster) refused(app, to, why string) {
 	c.equal("the pod's version", c.pod(app).ResourceVersion, before.ResourceVersion)
 }
 
+// refusedByBoth also expects that from a check.
+func (c *cluster) refusedByBoth(app, to, why string) {
+	c.t.Helper()
+	c.expect(2, c.migratectl("check", c.pod(app).Name, "--to", to), why)
+	c.refused(app, to, why)
+}
+
 func testBadRequests(c *cluster) {
 	c.create("idle", nodeA, nil)
 	c.refused("idle", nodeA, "already on host-a")
@@ -36,6 +43,11 @@ func testBadRequests(c *cluster) {
 	c.expect(1, c.migratectl("move", "idle", "--to", nodeB, "--mode", "post-copy"), "--mode does not apply")
 	c.expect(1, c.migratectl("move", "a/b", "--to", nodeB), "is not NAMESPACE/NAME")
 	c.expect(2, []string{"migratectl", "move", "--container", c.namespace + "_idle_idle", "--from", nodeA, "--to", nodeB}, "migratectl move --pod "+c.namespace+"/idle")
+	c.expect(1, []string{"migrate-kube", "check"}, "--namespace or --node")
+	c.expect(1, []string{"migrate-kube", "check", "--node", "nowhere"}, "not found")
+	c.create("path", nodeB, withHostPath)
+	c.expect(2, []string{"migrate-kube", "check", "-n", c.namespace}, "idle  host-a  yes", "path  host-b  no: volume logs", "1 of 2 pods")
+	c.expect(0, []string{"migrate-kube", "check", "--node", nodeA, "--json"}, `"migrates": true`)
 	c.await("the Event", func() bool {
 		return strings.Contains(c.kubectl("events", "--for=pod/idle"), "there is no node nowhere")
 	})
@@ -54,7 +66,7 @@ func testUnsupportedPods(c *cluster) {
 
 	c.create("edited", nodeA, nil)
 	c.exec("edited", "ln -s /tmp/log /dev/log; echo 192.0.2.1 db >>/etc/hosts")
-	c.expect(2, c.migratectl("move", "edited", "--to", nodeB), "the file /dev/log is present", "192.0.2.1 db of /etc/hosts")
+	c.refusedByBoth("edited", nodeB, "the file /dev/log; the line 192.0.2.1 db of /etc/hosts")
 	c.exec("edited", "rm /dev/log; grep -v db$ /etc/hosts >/tmp/hosts; cat /tmp/hosts >/etc/hosts")
 	c.move("edited", nodeB)
 
@@ -65,22 +77,12 @@ func testUnsupportedPods(c *cluster) {
 	})
 	c.kubectl("label", "--overwrite", "pod/renamed", "app=other")
 	c.refused("other", nodeB, "would mount another directory")
-
-	// A file of a ConfigMap that is mounted by subPath is never updated.
-	c.kubectl("create", "configmap", "settings", "--from-literal=key=old")
-	c.create("stale", nodeA, func(s *corev1.PodSpec) {
-		s.Volumes = []corev1.Volume{{Name: "settings", VolumeSource: corev1.VolumeSource{ConfigMap: &corev1.ConfigMapVolumeSource{LocalObjectReference: corev1.LocalObjectReference{Name: "settings"}}}}}
-		s.Containers[0].VolumeMounts = []corev1.VolumeMount{{Name: "settings", MountPath: "/key", SubPath: "key"}}
-	})
-	c.kubectl("patch", "configmap", "settings", "-p", `{"data": {"key": "new"}}`)
-	c.refused("stale", nodeB, "the content of /key has another value")
-	c.move("stale", nodeB, "--accept", "workload")
 	c.nothingLeft()
 }
 
 func testBadDestinations(c *cluster) {
 	c.create("idle", nodeA, nil)
-	c.refused("idle", nodeC, "untolerated taint")
+	c.refusedByBoth("idle", nodeC, "untolerated taint")
 
 	c.on(nodeB, "nft", "add table ip test; add chain ip test in { type filter hook input priority 0; }; add rule ip test in udp dport 7423 drop")
 	c.refused("idle", nodeB, "allow UDP port 7423")
@@ -95,7 +97,7 @@ func testBadDestinations(c *cluster) {
 	c.refused("image", nodeB, "has other content on the destination")
 
 	c.kubectl("create", "quota", "pods", "--hard=pods=2")
-	c.refused("idle", nodeB, "quota")
+	c.refusedByBoth("idle", nodeB, "quota")
 	c.kubectl("delete", "quota", "pods")
 	c.nothingLeft()
 	c.move("idle", nodeB)

@@ -15,6 +15,13 @@ dependents: []
 # How long a source pod and its token outlive the hand-over, such as 2m. Empty: as long as each needs, up to 60s.
 linger: ""
 
+volumes:
+  # Lets pods migrate with their ReadWriteOnce and ephemeral claims, which are copied to new volumes. The controller
+  # may then create claims in those namespaces, and change any PersistentVolume.
+  enabled: false
+  # How long an old volume is kept before its reclaim policy applies.
+  keep: 24h
+
 controller:
   replicas: 2
   nodeSelector: {}

@@ -23,6 +23,7 @@ const EvictionLabel = "pagurus.io/eviction"
 // +kubebuilder:printcolumn:name=Downtime,type=string,JSONPath=.status.downtime
 // +kubebuilder:printcolumn:name=New pod,type=string,JSONPath=.status.pod.name
 // +kubebuilder:printcolumn:name=Age,type=date,JSONPath=.metadata.creationTimestamp
+// +kubebuilder:printcolumn:name=Progress,type=string,JSONPath=.status.progress
 // +kubebuilder:printcolumn:name=Message,type=string,JSONPath=.status.message,priority=1
 type PodMigration struct {
 	metav1.TypeMeta   `json:",inline"`
@@ -80,7 +81,7 @@ type Spec struct {
 	// +kubebuilder:validation:Minimum=0
 	// +kubebuilder:validation:Maximum=86400
 	LingerSeconds *int32 `json:"lingerSeconds,omitempty"`
-	// TimeoutSeconds aborts a migration that has not committed by then.
+	// TimeoutSeconds aborts a migration that has not committed by then. If volumes are copied, it counts from the last progress.
 	// +kubebuilder:default=900
 	// +kubebuilder:validation:Minimum=1
 	// +kubebuilder:validation:Maximum=86400
@@ -138,6 +139,8 @@ type Status struct {
 	Since metav1.MicroTime `json:"since,omitzero"`
 	// Message says what the migration is waiting for, or how it has ended.
 	Message string `json:"message,omitempty"`
+	// Progress says how much has been copied, in the phase Copying.
+	Progress string `json:"progress,omitempty"`
 	// Source is the pod as it was.
 	// +optional
 	Source Pod `json:"source,omitzero"`
@@ -150,6 +153,8 @@ type Status struct {
 	Warnings []Finding        `json:"warnings,omitempty"`
 	// Storage is the storage plan of a check.
 	Storage []DataPlace `json:"storage,omitempty"`
+	// Volumes are the claims that are copied. While there is a lock, it also keeps other pods from using them.
+	Volumes []Volume `json:"volumes,omitempty"`
 	// Lost lists what has made the migration incomplete.
 	Lost []string `json:"lost,omitempty"`
 
@@ -157,7 +162,7 @@ type Status struct {
 	Owners []metav1.OwnerReference `json:"owners,omitempty"`
 	// Lock keeps the pod's owner from creating pods. An admission policy enforces it.
 	Lock *Lock `json:"lock,omitempty"`
-	// Step is the current move. A pod that keeps its name needs two.
+	// Step is the current move. A pod that keeps its name or has volumes needs two.
 	// +optional
 	Step Step `json:"step,omitzero"`
 	// Replicas is always 0.
@@ -206,6 +211,10 @@ type Step struct {
 	Deadline metav1.Time `json:"deadline"`
 	// Migration is the ID that the coordinators know it by.
 	Migration string `json:"migration,omitempty"`
+	// Tried says that a trial pod has tested the second step, or cannot be created.
+	Tried bool `json:"tried,omitempty"`
+	// CopiedBytes counts the memory and files that were sent.
+	CopiedBytes int64 `json:"copiedBytes,omitempty"`
 	// WasReady says that the replacement must become ready.
 	WasReady      bool  `json:"wasReady,omitempty"`
 	LingerSeconds int32 `json:"lingerSeconds,omitempty"`
@@ -232,4 +241,27 @@ type DataPlace struct {
 	Reason string `json:"reason"`
 	// Bytes is unset if the place was not measured.
 	Bytes *int64 `json:"bytes,omitempty"`
+}
+
+// Volume is a claim whose data is copied to a new PersistentVolume.
+type Volume struct {
+	// Name is that in the pod's spec.
+	Name string `json:"name"`
+	// Claim has the new volume in the end, and TemporaryClaim during the copy.
+	Claim          string `json:"claim"`
+	TemporaryClaim string `json:"temporaryClaim"`
+	// Ephemeral says that the claim belongs to its pod.
+	Ephemeral bool `json:"ephemeral,omitempty"`
+	// From and To are the old and the new PersistentVolume.
+	From string `json:"from"`
+	To   string `json:"to,omitempty"`
+	// FromPath and ToPath are set for volumes of the type hostPath.
+	FromPath string `json:"fromPath,omitempty"`
+	ToPath   string `json:"toPath,omitempty"`
+	// Rebound says that the claim is no longer created again if it is deleted.
+	Rebound bool `json:"rebound,omitempty"`
+	// KeptUntil is when the old volume gets its reclaim policy back. Without it, the volume stays.
+	KeptUntil *metav1.Time `json:"keptUntil,omitempty"`
+	// Manifest is the original claim, as JSON.
+	Manifest string `json:"manifest"`
 }

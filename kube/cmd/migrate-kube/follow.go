@@ -28,12 +28,16 @@ func (r *request) follow(ctx context.Context, m *v1alpha1.PodMigration, signals 
 	see := fmt.Sprintf("see kubectl -n %s describe podmigration %s", m.Namespace, m.Name)
 	updates, failed := make(chan *v1alpha1.PodMigration), make(chan error, 1)
 	go func(first *v1alpha1.PodMigration) { failed <- r.watch(ctx, first, updates) }(m.DeepCopy())
-	slow := time.After(3 * time.Second)
+	slow, shown := time.After(3*time.Second), time.Now()
 	for unnoticed, cancelled := time.After(pickUpTimeout), false; !m.Status.Phase.Final(); {
 		select {
 		case now := <-updates:
 			if s := now.Status; s.Message != m.Status.Message && s.Message != "" && !s.Phase.Final() && s.Phase != v1alpha1.Aborting && !r.json {
 				fmt.Fprintf(progress, "%s: %s\n", s.Phase, s.Message)
+				shown = time.Now()
+			} else if s.Progress != "" && time.Since(shown) > 10*time.Second && !r.json {
+				fmt.Fprintf(progress, "%s: %s\n", s.Phase, s.Progress)
+				shown = time.Now()
 			}
 			*m = *now
 		case err := <-failed:

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -48,10 +49,6 @@ func (r *request) command(use, short string) *cobra.Command {
 	return cmd
 }
 
-func newCheck(c *connection) *cobra.Command {
-	return (&request{connection: c, spec: v1alpha1.Spec{CheckOnly: true}}).command("check", "Check whether a pod can migrate")
-}
-
 func newMove(c *connection) *cobra.Command {
 	r := &request{connection: c}
 	cmd := r.command("move", "Migrate a pod to another node")
@@ -90,12 +87,8 @@ func (r *request) object(cmd *cobra.Command, pod string) (*v1alpha1.PodMigration
 	return m, nil
 }
 
-func (r *request) run(cmd *cobra.Command, args []string) error {
-	ctx, out := cmd.Context(), cmd.OutOrStdout()
-	m, err := r.object(cmd, args[0])
-	if err != nil {
-		return err
-	}
+// submit creates a PodMigration, and waits for its end unless --detach is set.
+func (r *request) submit(ctx context.Context, m *v1alpha1.PodMigration, progress io.Writer) error {
 	signals := make(chan os.Signal, 2)
 	signal.Notify(signals, os.Interrupt, syscall.SIGTERM)
 	defer signal.Stop(signals)
@@ -104,16 +97,23 @@ func (r *request) run(cmd *cobra.Command, args []string) error {
 		return errors.New("this cluster has no PodMigration resource; install the Helm chart (docs/kubernetes.md)")
 	case apierrors.IsForbidden(err), apierrors.IsNotFound(err), apierrors.IsInvalid(err):
 		return exitError{exitRefused, err}
-	case err != nil:
+	case err != nil || r.detach:
 		return err
 	}
 	if m.Spec.CheckOnly {
 		defer func() { _ = r.client.Delete(ctx, m) }() // a leftover does no harm
 	}
-	if !r.detach {
-		if err := r.follow(ctx, m, signals, cmd.ErrOrStderr()); err != nil {
-			return err
-		}
+	return r.follow(ctx, m, signals, progress)
+}
+
+func (r *request) run(cmd *cobra.Command, args []string) error {
+	ctx, out := cmd.Context(), cmd.OutOrStdout()
+	m, err := r.object(cmd, args[0])
+	if err != nil {
+		return err
+	}
+	if err := r.submit(ctx, m, cmd.ErrOrStderr()); err != nil {
+		return err
 	}
 	code := map[v1alpha1.Phase]int{v1alpha1.Refused: exitRefused, v1alpha1.Aborted: exitAborted, v1alpha1.Incomplete: exitIncomplete}[m.Status.Phase]
 	switch m.ManagedFields = nil; {

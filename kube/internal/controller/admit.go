@@ -24,6 +24,8 @@ import (
 // outageTimeout is how long a new migration waits for coordinators that do not answer.
 const outageTimeout = 30 * time.Second
 
+const hintCRD = "run: kubectl apply --server-side --force-conflicts -f deploy/helm/pagurus/crds"
+
 func finding(code migrate.Code, hint, format string, args ...any) v1alpha1.Finding {
 	return v1alpha1.Finding{Code: string(code), Detail: fmt.Sprintf(format, args...), Hint: hint}
 }
@@ -51,11 +53,15 @@ func (m *migration) admit(ctx context.Context) error {
 		m.enter(v1alpha1.Aborted, "the migration was cancelled")
 		return nil
 	}
+	m.status.Volumes, m.status.Warnings = nil, nil
 	pod, blockers, err := m.review(ctx)
 	if err == nil && len(blockers) == 0 {
 		if blockers, err = m.inspect(ctx, pod); err != nil && m.elapsed() > outageTimeout {
 			blockers, err = blocker(migrate.CodeHostDown, "see the logs of the pods in the namespace "+m.r.Namespace, "Pagurus is unavailable: %v", err), nil
 		}
+	}
+	if err == nil && len(blockers) == 0 && m.Spec.CheckOnly {
+		blockers, err = m.predict(ctx, pod)
 	}
 	m.r.admitting.Lock()
 	defer m.r.admitting.Unlock()
@@ -79,9 +85,20 @@ func (m *migration) admit(ctx context.Context) error {
 		if err := m.lockEarly(ctx, pod); err != nil {
 			return err
 		}
-		m.begin(pod, podspec.Name(pod, string(m.UID)))
+		m.begin(pod, m.firstName(pod))
 	}
 	return m.save(ctx)
+}
+
+// firstName returns that of the first replacement.
+func (m *migration) firstName(source *corev1.Pod) string { return podspec.Name(source, string(m.UID)) }
+
+// finalName returns that of the second step's replacement. pod is the source of either step.
+func (m *migration) finalName(pod *corev1.Pod, keepsName bool) string {
+	if keepsName {
+		return m.Spec.PodName
+	}
+	return podspec.Name(pod, string(m.UID)+"/2")
 }
 
 // begin starts a step.
@@ -131,14 +148,18 @@ func (m *migration) review(ctx context.Context) (*corev1.Pod, []v1alpha1.Finding
 	m.status.Source = identify(pod)
 	claims := make(map[string]*corev1.PersistentVolumeClaim)
 	for _, v := range pod.Spec.Volumes {
-		if c := v.PersistentVolumeClaim; c != nil {
-			claims[c.ClaimName] = new(corev1.PersistentVolumeClaim)
-			if err := m.kube.Get(ctx, client.ObjectKey{Namespace: m.Namespace, Name: c.ClaimName}, claims[c.ClaimName]); client.IgnoreNotFound(err) != nil {
+		if name := podspec.ClaimOf(pod.Name, v); name != "" {
+			claims[name] = new(corev1.PersistentVolumeClaim)
+			if err := m.get(ctx, name, claims[name]); err != nil {
 				return nil, nil, err
 			}
 		}
 	}
-	return pod, podspec.Blockers(pod, claims), nil
+	blockers := podspec.Blockers(pod, claims)
+	if len(blockers) == 0 {
+		blockers, err = m.planVolumes(ctx, pod, claims)
+	}
+	return pod, blockers, err
 }
 
 // inspect finds the blockers of the nodes and of the pod's processes, and sets the warnings.
@@ -160,18 +181,24 @@ func (m *migration) inspect(ctx context.Context, pod *corev1.Pod) ([]v1alpha1.Fi
 	if err != nil {
 		return nil, err
 	}
-	check, err := c.Check(ctx, api.CheckRequest{Workload: m.workload(m.status.Source), From: from, Options: m.options(m.status.Source, v1alpha1.Pod{})})
+	request := api.CheckRequest{Workload: m.workload(m.status.Source), From: from, Options: m.options(m.status.Source, v1alpha1.Pod{})}
+	if m.Spec.CheckOnly { // a migration asks its destination later
+		request.To = to
+	}
+	check, err := c.Check(ctx, request)
 	if m.Spec.CheckOnly {
 		m.status.Storage = placesOf(check.Storage)
 	}
 	if err != nil || !check.Movable {
 		return findingsOf(check.Blockers), err
+	} else if blockers := m.uncopied(check.Storage); blockers != nil {
+		return blockers, nil
 	}
 	found, err := m.tell(ctx, api.PodSurvey)
 	if err != nil {
 		return nil, err
 	}
-	if m.status.Warnings = podspec.Changes(pod); m.Spec.CheckOnly { // a migration reports what it finds later
+	if m.warn(podspec.Changes(pod)...); m.Spec.CheckOnly { // a migration reports what it finds later
 		m.warnOfEngine(check.Warnings)
 		m.warnOfRelayed(found.Relayed)
 		if err := m.checkAddress(ctx); err != nil {
@@ -179,7 +206,7 @@ func (m *migration) inspect(ctx context.Context, pod *corev1.Pod) ([]v1alpha1.Fi
 		}
 	}
 	if len(m.status.Conditions) == 0 { // the API server has pruned them
-		m.warn(finding(migrate.CodeVersion, "run: kubectl apply --server-side --force-conflicts -f deploy/helm/pagurus/crds",
+		m.warn(finding(migrate.CodeVersion, hintCRD,
 			"the PodMigration CRD is out of date, so there are no conditions, and a Recreate rollout does not wait for this migration"))
 	}
 	if len(found.Stranded) == 0 {

@@ -4,6 +4,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 
@@ -47,17 +48,19 @@ func controlPlane(t *testing.T) *rest.Config {
 	kubeconfig := filepath.Join(t.TempDir(), "kubeconfig")
 	check(t, os.WriteFile(kubeconfig, env.KubeConfig, 0o600))
 	for _, args := range [][]string{
-		{tool("helm"), "install", "pagurus", "../../../deploy/helm/pagurus", "-n", system, "--create-namespace", "--set", "allNamespaces=true"},
+		{tool("helm"), "install", "pagurus", "../../../deploy/helm/pagurus", "-n", system, "--create-namespace", "--set", "allNamespaces=true,volumes.enabled=true"},
 		{tool("kubectl"), "delete", "mutatingwebhookconfigurations,validatingwebhookconfigurations", "--all"},
+		{tool("kubectl"), "create", "-f", "-"},
 	} {
 		cmd := exec.Command(args[0], args[1:]...)
+		cmd.Stdin = strings.NewReader("---\n" + storageClass)
 		cmd.Env = []string{"KUBECONFIG=" + kubeconfig, "HOME=" + t.TempDir()}
 		if out, err := cmd.CombinedOutput(); err != nil {
 			t.Fatalf("%q: %v\n%s", args, err, out)
 		}
 	}
 	owners := exec.CommandContext(t.Context(), tool("kube-controller-manager"), "--kubeconfig", kubeconfig, "--leader-elect=false", "--secure-port=0",
-		"--kube-api-qps=500", "--controllers=garbagecollector,deployment,replicaset,statefulset,job,pvc-protection")
+		"--kube-api-qps=500", "--controllers=garbagecollector,deployment,replicaset,statefulset,job,pvc-protection,pv-protection,persistentvolume-binder,ephemeral-volume", "--pvclaimbinder-sync-period=2s", "--flex-volume-plugin-dir", t.TempDir())
 	owners.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	check(t, owners.Start())
 	t.Cleanup(func() { _ = owners.Wait() }) // it is killed

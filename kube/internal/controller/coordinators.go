@@ -64,7 +64,7 @@ func (m *migration) options(from, to v1alpha1.Pod) migrate.Options {
 		accepted = append(accepted, migrate.Code(code))
 	}
 	return migrate.Options{
-		FromPod: string(from.UID), ToPod: string(to.UID), MaxDowntime: time.Duration(s.MaxDowntimeMilliseconds) * time.Millisecond,
+		FromPod: string(from.UID), ToPod: string(to.UID), PodVolumes: m.podVolumes(), MaxDowntime: time.Duration(s.MaxDowntimeMilliseconds) * time.Millisecond,
 		Strict:       s.Strict && m.step.Number <= 1, // a pod must get its name back
 		AutoConverge: s.AutoConverge, Accept: accepted, AllowDegraded: s.AllowDegraded, BandwidthBytes: uint64(s.BandwidthBytes),
 	}

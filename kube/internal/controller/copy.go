@@ -53,6 +53,7 @@ func (m *migration) copy(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	m.noteProgress(r.Progress)
 	m.step.Failure = cmp.Or(m.step.Failure, m.interruption(source, replacement))
 	if r.State == migrate.StateRefused || r.State == migrate.StateAborted {
 		if ran, err := m.ranBefore(ctx, source, replacement); err != nil {

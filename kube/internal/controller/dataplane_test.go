@@ -30,7 +30,7 @@ type process struct{ name, image string }
 type sandbox struct {
 	podop.State
 	process         *process
-	address         string
+	address, volume string
 	expected, ended bool
 	stopping        int // ticks since the pod was deleted
 }
@@ -40,6 +40,7 @@ type transfer struct {
 	from, to  *sandbox
 	ticks     int
 	forgotten bool
+	copies    []migrate.PodVolume
 }
 
 // A dataPlane simulates the scheduler, the kubelets, the agents and the coordinators.
@@ -47,6 +48,7 @@ type dataPlane struct {
 	t     *testing.T
 	kube  client.Client
 	nodes []*corev1.Node
+	storage
 
 	mu        sync.Mutex
 	sandboxes map[types.UID]*sandbox
@@ -98,7 +100,11 @@ func (d *dataPlane) answer(r *http.Request) any {
 	case route == "pod-transfers":
 		return d.step(api.PodStep(path.Base(rest)), decode[api.PodTransfer](r))
 	case route != "migrations":
-		return map[string]bool{"movable": true}
+		result := migrate.Check{Movable: true}
+		for _, v := range decode[api.CheckRequest](r).Options.PodVolumes {
+			result.Storage = append(result.Storage, migrate.DataPlace{Path: "volume " + v.Name, Class: migrate.DataCarried})
+		}
+		return result
 	case id == "":
 		return d.move(decode[api.MoveRequest](r))
 	case t == nil || t.forgotten || verb != "" && r.Method == http.MethodGet:
@@ -131,7 +137,7 @@ func (d *dataPlane) step(step api.PodStep, t api.PodTransfer) any {
 func (d *dataPlane) move(r api.MoveRequest) migrate.Report {
 	id := r.Options.ToPod
 	if t := d.transfers[id]; t == nil || t.forgotten {
-		t = &transfer{from: d.sandbox(r.Options.FromPod), to: d.sandbox(id)}
+		t = &transfer{from: d.sandbox(r.Options.FromPod), to: d.sandbox(id), copies: r.Options.PodVolumes}
 		t.report.ID, t.report.State, t.from.Fenced, d.transfers[id] = id, migrate.StatePending, true, t
 	}
 	return d.transfers[id].report
@@ -143,12 +149,15 @@ func (t *transfer) abort() {
 	}
 }
 
-func (t *transfer) tick() {
+func (t *transfer) tick(s *storage) {
 	switch t.ticks++; {
 	case t.report.State.Final():
 	case t.from.process == nil || t.to.ended || t.to.stopping > 0:
 		t.abort()
 	case t.ticks == 2:
+		if len(t.copies) > 0 && t.copies[0].From == s.current {
+			s.current = t.copies[0].To
+		}
 		t.from.process, t.to.process = nil, t.from.process
 		t.report.State, t.from.Departed, t.to.Arrived = migrate.StateDone, true, true
 	}
@@ -160,7 +169,7 @@ func (d *dataPlane) tick(pods []corev1.Pod) {
 	defer d.mu.Unlock()
 	d.downFor--
 	for _, t := range d.transfers {
-		t.tick()
+		t.tick(&d.storage)
 	}
 	for _, pod := range pods {
 		node := d.nodeFor(&pod)
@@ -170,7 +179,9 @@ func (d *dataPlane) tick(pods []corev1.Pod) {
 		if d.sandboxes[pod.UID] == nil {
 			d.sandboxes[pod.UID] = &sandbox{address: fmt.Sprint(strings.TrimSuffix(node.Spec.PodCIDR, "0/24"), len(d.sandboxes)+2)}
 		}
-		if pod.Spec.NodeName == "" {
+		if _, ok := d.mount(&pod); pod.Spec.NodeName == "" && !ok {
+			continue
+		} else if pod.Spec.NodeName == "" {
 			_ = d.kube.SubResource("binding").Create(d.t.Context(), &pod, &corev1.Binding{ObjectMeta: metav1.ObjectMeta{Name: pod.Name}, Target: corev1.ObjectReference{Name: node.Name}})
 		} else {
 			d.runPod(&pod, d.sandboxes[pod.UID])
@@ -197,6 +208,7 @@ func (d *dataPlane) nodeFor(pod *corev1.Pod) *corev1.Node {
 func (d *dataPlane) runPod(pod *corev1.Pod, s *sandbox) {
 	const ticksToStop = 3
 	ctx, status := d.t.Context(), &pod.Status
+	volume, mounted := d.mount(pod)
 	switch {
 	case pod.DeletionTimestamp != nil:
 		if s.stopping++; s.ended || s.stopping > ticksToStop && (!s.Departed || time.Now().After(pod.DeletionTimestamp.Time)) {
@@ -211,12 +223,14 @@ func (d *dataPlane) runPod(pod *corev1.Pod, s *sandbox) {
 			return
 		}
 		status.Conditions = append(status.Conditions, corev1.PodCondition{Type: corev1.PodReady, Status: corev1.ConditionTrue, LastTransitionTime: metav1.Now()})
+	case !mounted:
+		return
 	case pod.Annotations[podop.Annotation] == "":
 		s.process = &process{pod.Name, pod.Spec.Containers[0].Image}
-	case !s.expected:
+	case !s.expected && pod.Labels != nil: // a trial pod has none
 		return
 	}
-	status.Phase, status.PodIP = corev1.PodRunning, s.address
+	status.Phase, status.PodIP, s.volume = corev1.PodRunning, s.address, cmp.Or(s.volume, volume)
 	status.ContainerStatuses = []corev1.ContainerStatus{{Name: "main", Started: new(true), State: corev1.ContainerState{Running: new(corev1.ContainerStateRunning)}}}
 	_ = d.kube.Status().Update(ctx, pod)
 }

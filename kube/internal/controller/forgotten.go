@@ -26,7 +26,7 @@ func (m *migration) recover(ctx context.Context) error {
 		return err
 	}
 	from, err1 := m.stateOf(ctx, source)
-	to, err2 := m.stateOf(ctx, replacement)
+	to, err2 := m.arrivalIn(ctx, replacement)
 	switch {
 	case from.Departed || to.Arrived:
 		m.commit()
@@ -55,8 +55,21 @@ func (m *migration) ranBefore(ctx context.Context, source, replacement *corev1.P
 	if from, err := m.stateOf(ctx, source); source != nil && err == nil {
 		return from.Departed, nil
 	}
-	to, err := m.stateOf(ctx, replacement)
+	to, err := m.arrivalIn(ctx, replacement)
 	return to.Arrived, unlessTooOld(err)
+}
+
+// arrivalIn is stateOf for the replacement. Its node is asked even if the pod is gone, when its volumes may have the current data.
+func (m *migration) arrivalIn(ctx context.Context, replacement *corev1.Pod) (api.PodConnections, error) {
+	if replacement == nil && m.copiesVolumes() {
+		node, err := m.node(ctx, m.step.Replacement.Node)
+		if err != nil || isLost(node) {
+			return api.PodConnections{}, err
+		}
+		replacement = m.stub(m.step.Replacement)
+		replacement.Spec.NodeName = node.Name
+	}
+	return m.stateOf(ctx, replacement)
 }
 
 // stateOf returns the zero value for a pod that is gone.

@@ -11,6 +11,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/kube/api/v1alpha1"
+	"github.com/pagurus-project/pagurus/kube/internal/claims"
 	"github.com/pagurus-project/pagurus/kube/internal/podspec"
 	"github.com/pagurus-project/pagurus/migrate"
 )
@@ -117,6 +118,9 @@ func (m *migration) finish(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if err := m.afterCopy(ctx, "reserved", claims.Move.Reserve); err != nil {
+		return err
+	}
 	if source != nil {
 		if _, err := m.tell(ctx, api.PodEnd); err != nil {
 			if err := m.delete(ctx, source, time.Second); err != nil { // the kubelet can do it too
@@ -140,10 +144,13 @@ func (m *migration) finish(ctx context.Context) error {
 	if err := m.unlock(ctx, replacement); err != nil || m.status.Lock != nil {
 		return cmp.Or(err, waitFor("the rollout to end pod %s", m.step.Replacement.Name))
 	}
-	return m.conclude()
+	return m.conclude(ctx)
 }
 
-func (m *migration) conclude() error {
+func (m *migration) conclude(ctx context.Context) error {
+	if err := m.settleVolumes(ctx); err != nil {
+		return err
+	}
 	s := m.status
 	if s.Pod.Node == s.Source.Node {
 		m.lose("it had to return there to take its name back")
@@ -152,6 +159,6 @@ func (m *migration) conclude() error {
 		m.enter(v1alpha1.Incomplete, "pod %s has left %s, but: %s", s.Source.Name, s.Source.Node, strings.Join(s.Lost, "; "))
 		return nil
 	}
-	m.enter(v1alpha1.Succeeded, "pod %s moved from %s to %s with %v of downtime; it is now pod %s at %s", s.Source.Name, s.Source.Node, s.Pod.Node, s.Downtime.Duration, s.Pod.Name, s.Pod.IP)
+	m.enter(v1alpha1.Succeeded, "pod %s moved from %s to %s with %v of downtime; it is now pod %s at %s%s", s.Source.Name, s.Source.Node, s.Pod.Node, s.Downtime.Duration, s.Pod.Name, s.Pod.IP, m.keptVolumes())
 	return nil
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/internal/podop"
 	"github.com/pagurus-project/pagurus/kube/api/v1alpha1"
+	"github.com/pagurus-project/pagurus/kube/internal/claims"
 	"github.com/pagurus-project/pagurus/kube/internal/podspec"
 )
 
@@ -27,6 +28,9 @@ func (m *migration) handOver(ctx context.Context) error {
 		return err
 	}
 	if m.step.HandedOver == nil {
+		if err := m.afterCopy(ctx, "retired", claims.Move.Retire); err != nil {
+			return err
+		}
 		if err := m.takePlace(ctx, source, replacement); err != nil {
 			return err
 		}
@@ -83,16 +87,17 @@ func (m *migration) takePlace(ctx context.Context, source, replacement *corev1.P
 		return err
 	}
 	owners := []metav1.OwnerReference{m.asOwner()}
-	if !m.temporary() {
-		err := m.release(ctx, source, replacement)
-		if err == nil {
-			owners, err = m.remainingOwners(ctx)
-		}
-		if err != nil {
-			return err
-		}
+	var err error
+	if !m.keepsName() {
+		err = m.release(ctx, source, replacement)
 	}
-	err := m.edit(ctx, replacement, func() {
+	if err == nil && !m.temporary() {
+		owners, err = m.remainingOwners(ctx)
+	}
+	if err != nil {
+		return err
+	}
+	err = m.edit(ctx, replacement, func() {
 		if _, first := replacement.Annotations[podop.Annotation]; !first {
 			return
 		}
@@ -100,13 +105,17 @@ func (m *migration) takePlace(ctx context.Context, source, replacement *corev1.P
 			podspec.CopyMetadata(replacement, source)
 		}
 		delete(replacement.Annotations, podop.Annotation)
-		replacement.OwnerReferences = owners
-		if kind, _ := podspec.Controller(owners); kind == podspec.Job {
-			controllerutil.AddFinalizer(replacement, batchv1.JobTrackingFinalizer)
-		}
+		setOwners(replacement, owners)
 	})
 	m.r.Hold("adopted")
 	return err
+}
+
+func setOwners(pod *corev1.Pod, owners []metav1.OwnerReference) {
+	pod.OwnerReferences = owners
+	if kind, _ := podspec.Controller(owners); kind == podspec.Job {
+		controllerutil.AddFinalizer(pod, batchv1.JobTrackingFinalizer)
+	}
 }
 
 // open opens the readiness gate, which also records that the dependents were passed.
@@ -119,11 +128,9 @@ func (m *migration) open(ctx context.Context, source, pod *corev1.Pod) error {
 	}
 	before := pod.DeepCopy()
 	pod.Status.Conditions = append(pod.Status.Conditions, corev1.PodCondition{Type: podspec.ReadinessGate, Status: corev1.ConditionTrue, LastTransitionTime: metav1.Now()})
-	if err := m.kube.Status().Patch(ctx, pod, client.StrategicMergeFrom(before)); err != nil {
-		return err
-	}
+	err := m.kube.Status().Patch(ctx, pod, client.StrategicMergeFrom(before))
 	m.r.Hold("opened")
-	return nil
+	return err
 }
 
 func (m *migration) awaitReady(pod *corev1.Pod) error {

@@ -27,18 +27,24 @@ func replicated(kind, fields string, excludes func(a, b *process) bool) workload
 
 func sameName(a, b *process) bool { return a.name == b.name }
 
-var rolling = replicated("Deployment", "strategy: {rollingUpdate: {maxUnavailable: 0}}", sameName)
-
-var workloads = []workload{
-	rolling,
-	replicated("Deployment", "strategy: {type: Recreate}", func(a, b *process) bool { return a.image != b.image }),
-	replicated("StatefulSet", "podManagementPolicy: OrderedReady", sameName),
-	replicated("StatefulSet", "podManagementPolicy: Parallel, updateStrategy: {type: OnDelete}", sameName),
-	{"bare pod", "Pod", fmt.Sprintf("{apiVersion: v1, kind: Pod, "+podFields+"}", "Always"), sameName},
-	{
+var (
+	rolling  = replicated("Deployment", "strategy: {rollingUpdate: {maxUnavailable: 0}}", sameName)
+	recreate = replicated("Deployment", "strategy: {type: Recreate}", func(a, b *process) bool { return a.image != b.image })
+	bare     = workload{"bare pod", "Pod", fmt.Sprintf("{apiVersion: v1, kind: Pod, "+podFields+"}", "Always"), sameName}
+	job      = workload{
 		"Job", "Job", fmt.Sprintf("{apiVersion: batch/v1, kind: Job, metadata: {name: app}, spec: {podReplacementPolicy: Failed, template: {"+podFields+"}}}", "Never"),
 		func(_, _ *process) bool { return true },
-	},
+	}
+)
+
+var workloads = []workload{
+	rolling, recreate, bare, job,
+	replicated("StatefulSet", "podManagementPolicy: OrderedReady", sameName),
+	replicated("StatefulSet", "podManagementPolicy: Parallel, updateStrategy: {type: OnDelete}", sameName),
+
+	rolling.with(namedClaim), recreate.with(namedClaim), bare.with(namedClaim), job.with(namedClaim), rolling.with(ephemeralClaim), bare.with(ephemeralClaim),
+	replicated("StatefulSet", claimTemplate, sameName),
+	replicated("StatefulSet", deleteClaims+", "+claimTemplate, sameName),
 }
 
 // An incident does nothing to a workload that cannot have it.
@@ -50,7 +56,7 @@ type incident struct {
 var incidents = []incident{
 	{"rollout", func(w *world) {
 		if w.kind != "Pod" && w.kind != "Job" {
-			w.mayEnd, w.mayBeDown = true, w.name != rolling.name
+			w.mayEnd, w.mayBeDown = true, !strings.HasPrefix(w.name, rolling.name)
 			w.patch(w.object(w.manifest), `{"template": {"spec": {"containers": [{"name": "main", "image": "new"}]}}}`)
 		}
 	}},
@@ -71,6 +77,11 @@ var incidents = []incident{
 		w.mayEnd, w.mayBeDown = true, true
 		check(w.t, client.IgnoreNotFound(w.kube.Delete(w.t.Context(), &w.pods[w.random.IntN(len(w.pods))])))
 	}},
+	{"deletion of all pods", func(w *world) {
+		w.mayEnd, w.mayBeDown = true, true
+		check(w.t, w.kube.DeleteAllOf(w.t.Context(), new(corev1.Pod)))
+	}},
+	{"claim past the lock", func(w *world) { w.forging = w.claim != "" }},
 	{"restart of the agents", func(w *world) { w.interrupt(false) }},
 	{"loss of the Raft log", func(w *world) { w.interrupt(true) }},
 }
@@ -117,7 +128,11 @@ func (w *world) interrupt(forget bool) {
 func (w *world) chooseStep(pod *corev1.Pod) string {
 	points := []string{"created", "expect", "link", "requested", "requested", "committed", "passed", "opened", "adopted", "reserve", "deleted", "close", "end"}
 	number := 1
-	if podspec.KeepsName(pod) {
+	if w.claim != "" && w.random.IntN(2) == 0 {
+		points = []string{"1/provisioned", "1/tried", "1/secured", "1/retired", "1/reserved", "1/bound", "2/settled"}
+		return points[w.random.IntN(len(points))]
+	}
+	if podspec.KeepsName(pod) || w.claim != "" {
 		number += w.random.IntN(2)
 	} else {
 		points = append(points, "locked", "released", "released")

@@ -31,7 +31,7 @@ func (m *migration) lock() {
 	m.status.Lock = &v1alpha1.Lock{OwnerUID: uid, Since: metav1.NowMicro(), Deployment: cmp.Or(m.status.Lock, new(v1alpha1.Lock)).Deployment}
 }
 
-// lockEarly locks for the whole migration where another pod would be a second copy.
+// lockEarly locks for the whole migration where another pod would be a second copy, or could start on a stale volume.
 func (m *migration) lockEarly(ctx context.Context, pod *corev1.Pod) error {
 	if podspec.KeepsName(pod) {
 		m.lock()
@@ -43,7 +43,7 @@ func (m *migration) lockEarly(ctx context.Context, pod *corev1.Pod) error {
 	if o := metav1.GetControllerOf(set); o != nil && o.Kind == "Deployment" {
 		err = m.get(ctx, o.Name, &deployment)
 	}
-	if m.ownerKind() == podspec.Job || deployment.Spec.Strategy.Type == appsv1.RecreateDeploymentStrategyType {
+	if m.hasVolumes() || m.ownerKind() == podspec.Job || deployment.Spec.Strategy.Type == appsv1.RecreateDeploymentStrategyType {
 		m.lock()
 		m.status.Lock.Deployment = deployment.Name
 	}
@@ -84,6 +84,7 @@ func (m *migration) awaitPolicy(ctx context.Context, like *corev1.Pod) error {
 	probe = probe.DeepCopy()
 	probe.OwnerReferences = []metav1.OwnerReference{m.asOwner()}
 	probe.Spec.EphemeralContainers = nil
+	podspec.Unmerge(&probe.Spec)
 	metav1.SetMetaDataAnnotation(&probe.ObjectMeta, lockTestAnnotation, fmt.Sprint(m.UID, "/", lock.OwnerUID))
 	switch err := m.kube.Create(ctx, probe, client.DryRunAll); {
 	case err == nil || apierrors.IsAlreadyExists(err):

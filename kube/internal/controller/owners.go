@@ -63,6 +63,15 @@ func (m *migration) ownerHasEnded(ctx context.Context) (bool, error) {
 	return err == nil && controller != nil && controller.UID == "" && witness.UID == "", err
 }
 
+// ownerIsEnding also reports one that is waiting for its dependents to go.
+func (m *migration) ownerIsEnding(ctx context.Context) (bool, error) {
+	controller, _, err := m.readOwners(ctx)
+	if err != nil || controller != nil && controller.DeletionTimestamp != nil && slices.Contains(controller.Finalizers, metav1.FinalizerDeleteDependents) {
+		return err == nil, err
+	}
+	return m.ownerHasEnded(ctx)
+}
+
 // remainingOwners omits the owners that have orphaned the pod. It keeps one that was deleted with its dependents, so that the pod ends too.
 func (m *migration) remainingOwners(ctx context.Context) ([]metav1.OwnerReference, error) {
 	controller, witness, err := m.readOwners(ctx)

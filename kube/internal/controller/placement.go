@@ -13,7 +13,6 @@ import (
 
 	"github.com/pagurus-project/pagurus/kube/api/v1alpha1"
 	"github.com/pagurus-project/pagurus/kube/internal/podspec"
-	"github.com/pagurus-project/pagurus/migrate"
 )
 
 // attemptGap is the longest pause between two attempts of one drain. cluster-autoscaler returns to a node after five minutes.
@@ -63,7 +62,10 @@ func (m *migration) placement(ctx context.Context) (node string, avoid []string,
 	if m.step.Number == 1 && m.Spec.NodeName != "" {
 		return m.Spec.NodeName, nil, nil
 	}
-	if m.step.Number == returnStep {
+	if m.step.Number > 1 && m.hasVolumes() {
+		return m.step.Source.Node, nil, nil
+	}
+	if m.returns(m.step.Number) {
 		return m.status.Source.Node, nil, nil
 	}
 	if m.step.Number > 1 { // to get its name back, a pod tries its own node and the others in turn; the others first, if its own is being drained
@@ -104,8 +106,18 @@ func outdated(replacement *corev1.Pod, avoid []string) bool {
 }
 
 // awaitNode waits for the scheduler, and refuses the step if it finds no node.
-func (m *migration) awaitNode(ctx context.Context, replacement *corev1.Pod) error {
+func (m *migration) awaitNode(ctx context.Context, source, replacement *corev1.Pod) error {
 	scheduled, age := podspec.Condition(replacement, corev1.PodScheduled), time.Since(replacement.CreationTimestamp.Time)
+	if scheduled.Reason == corev1.PodReasonUnschedulable {
+		if err := m.ignoreSource(ctx, source, replacement); err != nil {
+			return err
+		}
+	}
+	if m.copiesVolumes() {
+		if waits, err := m.awaitVolumes(ctx, scheduled); waits {
+			return err
+		}
+	}
 	if scheduled.Reason != corev1.PodReasonUnschedulable || replacement.Status.NominatedNodeName != "" || age < scheduleTimeout {
 		return waitFor("the scheduler")
 	}
@@ -125,5 +137,5 @@ func (m *migration) awaitNode(ctx context.Context, replacement *corev1.Pod) erro
 			why += "; " + listOf(slices.Sorted(maps.Values(unfit)))
 		}
 	}
-	return m.refuse(blocker(migrate.CodeNoHost, "make room, or choose a node that the pod may run on", "the replacement pod cannot be scheduled: %s", why))
+	return m.refuse(unschedulable(why))
 }

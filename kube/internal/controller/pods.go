@@ -76,10 +76,12 @@ func (m *migration) ownerKind() string {
 	return kind
 }
 
-// temporary reports a step whose replacement only holds the processes until the pod's name is free.
+// temporary reports a step whose replacement only holds the processes until the name of the pod or of its claims is free.
 func (m *migration) temporary() bool {
-	return m.step.Number == 1 && m.status.Lock != nil && m.status.Lock.PodName != ""
+	return m.step.Number == 1 && (m.keepsName() || m.hasVolumes())
 }
+
+func (m *migration) keepsName() bool { return m.status.Lock != nil && m.status.Lock.PodName != "" }
 
 // node returns one without a UID if it does not exist.
 func (m *migration) node(ctx context.Context, name string) (*corev1.Node, error) {

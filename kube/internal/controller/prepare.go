@@ -11,10 +11,12 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/kube/api/v1alpha1"
+	"github.com/pagurus-project/pagurus/kube/internal/claims"
 	"github.com/pagurus-project/pagurus/kube/internal/podspec"
 	"github.com/pagurus-project/pagurus/migrate"
 )
@@ -52,14 +54,21 @@ func (m *migration) prepare(ctx context.Context) error {
 		return m.create(ctx, source, replacement)
 	}
 	if replacement.Spec.NodeName == "" {
-		return m.awaitNode(ctx, replacement)
+		return m.awaitNode(ctx, source, replacement)
 	}
 	if why := startFailure(replacement); why != "" {
 		m.step.Replacement.Node = replacement.Spec.NodeName
 		return m.abort(fmt.Sprintf("the replacement pod cannot start on %s: %s", replacement.Spec.NodeName, why))
 	}
 	if m.step.Replacement.Node == "" {
-		return m.expect(ctx, replacement)
+		why, err := m.confirmNode(ctx, source, replacement)
+		if err == nil {
+			err = m.expect(ctx, replacement) // also before a refusal: the kubelet cannot remove a pod that waits for it
+		}
+		if err != nil || why == "" {
+			return err
+		}
+		return m.refuse(unschedulable(why))
 	}
 	starting := func(s corev1.ContainerStatus) bool {
 		return s.State.Running == nil && !podspec.Completes(replacement, s.Name)
@@ -68,6 +77,12 @@ func (m *migration) prepare(ctx context.Context) error {
 		return waitFor("pod %s to start on %s", replacement.Name, replacement.Spec.NodeName)
 	}
 	m.step.Replacement = identify(replacement)
+	if ok, err := m.trial(ctx, replacement); !ok {
+		return err
+	}
+	if ok, err := m.beforeCopy(ctx, "secured", claims.Move.Secure); !ok {
+		return err
+	}
 	if err = m.retain(ctx); err == nil {
 		_, err = m.tell(ctx, api.PodLink)
 	}
@@ -86,16 +101,13 @@ func (m *migration) prepare(ctx context.Context) error {
 func (m *migration) create(ctx context.Context, source, existing *corev1.Pod) error {
 	node, avoid, err := m.placement(ctx)
 	bind := false
-	if err == nil && m.step.Number == returnStep {
+	if err == nil && m.returns(m.step.Number) {
 		bind, err = m.drainWaits(ctx)
 	}
 	if err != nil {
 		return err
 	}
-	wanted, err := podspec.Replacement(source, podspec.Request{
-		Name: m.step.Replacement.Name, Owner: m.asOwner(), Wait: m.timeout(), Now: time.Now(),
-		Node: node, Avoid: avoid, Bind: bind,
-	})
+	wanted, err := m.replacement(source, podspec.Request{Name: m.step.Replacement.Name, Node: node, Avoid: avoid, Bind: bind})
 	if err != nil {
 		return m.abort(err.Error())
 	}
@@ -109,35 +121,65 @@ func (m *migration) create(ctx context.Context, source, existing *corev1.Pod) er
 	if err == nil && existing == nil && podspec.Altered(wanted, got) == "" {
 		err = m.awaitPolicy(ctx, wanted)
 		if got = wanted.DeepCopy(); err == nil {
+			if ok, err := m.beforeCopy(ctx, "provisioned", claims.Move.Provision); !ok {
+				return err
+			}
 			err = m.kube.Create(ctx, got)
 			m.r.Hold("created")
 		}
 	}
-	_, waits := errors.AsType[waiting](err)
-	switch {
-	case waits && m.elapsed() > policyTimeout:
+	if errors.As(err, new(waiting)) && m.elapsed() > policyTimeout {
 		return m.refuse(blocker(migrate.CodeWorkload, "install the Helm chart again", "the ValidatingAdmissionPolicy %s is not in force", lockPolicy))
-	case apierrors.IsForbidden(err) && strings.Contains(err.Error(), lockPolicy): // the lock of the pod's previous migration
-		return waitFor("the admission policy %s", lockPolicy)
-	case apierrors.IsForbidden(err) && strings.Contains(err.Error(), "exceeded quota") && m.othersMayHoldQuota(ctx):
-		m.again = retryEvery
-		return waitFor("another migration to return its share of the quota")
-	case apierrors.IsForbidden(err) || apierrors.IsInvalid(err) || apierrors.IsBadRequest(err) || apierrors.IsAlreadyExists(err):
-		return m.refuse(blocker(migrate.CodeWorkload, "quotas and policies must admit a second pod like the source", "cannot create the replacement pod: %v", err))
-	case err != nil:
-		return err
-	case podspec.Altered(wanted, got) != "":
-		return m.refuse(blocker(migrate.CodeWorkload, "restart the pod once, so that it has what admission adds today", "admission changes the %s of the replacement pod", podspec.Altered(wanted, got)))
 	}
-	m.step.Replacement.UID = got.UID
+	if blockers, err := m.admitted(ctx, wanted, got, err); err != nil {
+		return err
+	} else if len(blockers) > 0 {
+		return m.refuse(blockers)
+	}
+	if err := m.eachVolume(ctx, "", func(c claims.Move, ctx context.Context) error { return c.GiveTo(ctx, got) }); err != nil {
+		return err
+	}
+	m.step.Replacement.UID, m.step.FailingSince = got.UID, nil
 	return nil
+}
+
+// replacement completes a request that has a name and a placement.
+func (m *migration) replacement(source *corev1.Pod, r podspec.Request) (*corev1.Pod, error) {
+	r.Owner, r.Wait, r.Now, r.Claims, r.Unprobed = m.asOwner(), m.timeout(), time.Now(), m.claimNames(), m.copiesVolumes()
+	return podspec.Replacement(source, r)
+}
+
+// admitted judges the result of creating a replacement.
+func (m *migration) admitted(ctx context.Context, wanted, got *corev1.Pod, err error) ([]v1alpha1.Finding, error) {
+	switch err := m.unlessQuotaReturns(ctx, err); {
+	case apierrors.IsForbidden(err) && strings.Contains(err.Error(), lockPolicy): // the lock of the pod's previous migration
+		return nil, waitFor("the admission policy %s", lockPolicy)
+	case apierrors.IsForbidden(err) || apierrors.IsInvalid(err) || apierrors.IsBadRequest(err) || apierrors.IsAlreadyExists(err):
+		return blocker(migrate.CodeWorkload, "quotas and policies must admit a second pod like the source", "cannot create the replacement pod: %v", err), nil
+	case err != nil:
+		return nil, err
+	case podspec.Altered(wanted, got) != "":
+		return blocker(migrate.CodeWorkload, "restart the pod once, so that it has what admission adds today", "admission changes the %s of the replacement pod", podspec.Altered(wanted, got)), nil
+	}
+	return nil, nil
+}
+
+// unlessQuotaReturns turns an exceeded quota into a wait, while another migration may hold the missing share.
+func (m *migration) unlessQuotaReturns(ctx context.Context, err error) error {
+	if err == nil || m.Spec.CheckOnly || !strings.Contains(err.Error(), "exceeded quota") || !m.othersMayHoldQuota(ctx) {
+		return err
+	}
+	if m.again = retryEvery; m.status.Phase == v1alpha1.Pending {
+		m.status.Since = metav1.NowMicro()
+	}
+	return waitFor("another migration to return its share of the quota")
 }
 
 // othersMayHoldQuota reports another migration of the namespace that has two pods.
 func (m *migration) othersMayHoldQuota(ctx context.Context) bool {
 	var all v1alpha1.PodMigrationList
 	return m.kube.List(ctx, &all, client.InNamespace(m.Namespace)) != nil || slices.ContainsFunc(all.Items, func(other v1alpha1.PodMigration) bool {
-		return !other.Status.Phase.Final() && other.Status.Step.Replacement.UID != ""
+		return other.UID != m.UID && !other.Status.Phase.Final() && other.Status.Step.Replacement.UID != ""
 	})
 }
 

@@ -19,6 +19,7 @@ import (
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/kube/api/v1alpha1"
 	"github.com/pagurus-project/pagurus/kube/internal/alias"
+	"github.com/pagurus-project/pagurus/kube/internal/claims"
 	"github.com/pagurus-project/pagurus/kube/internal/dependents"
 	"github.com/pagurus-project/pagurus/kube/internal/metrics"
 	"github.com/pagurus-project/pagurus/migrate"
@@ -52,6 +53,9 @@ type Reconciler struct {
 	Namespace string
 	// Linger replaces the default of spec.lingerSeconds, unless it is negative.
 	Linger time.Duration
+	// Volumes allows copying claims, and KeepVolumes is how long their old volumes are kept.
+	Volumes     bool
+	KeepVolumes time.Duration
 	// Hold is called at the points at which tests kill a component.
 	Hold func(point string)
 
@@ -72,7 +76,11 @@ func (r *Reconciler) Aliases() *alias.Registry {
 
 // Register adds the reconciler to a manager.
 func (r *Reconciler) Register(m ctrl.Manager) error {
-	if err := m.Add(r.Aliases()); err != nil {
+	err := m.Add(r.Aliases())
+	if err == nil && r.Volumes {
+		err = m.Add(claims.Sweeper{Client: r.Client})
+	}
+	if err != nil {
 		return err
 	}
 	return ctrl.NewControllerManagedBy(m).For(&v1alpha1.PodMigration{}).WithOptions(controller.Options{MaxConcurrentReconciles: 16}).Complete(r)
@@ -151,6 +159,9 @@ func (m *migration) advance(ctx context.Context) error {
 		err = m.rollBack(ctx)
 	default:
 		return fmt.Errorf("unknown phase %q; upgrade migrate-kube", m.status.Phase)
+	}
+	if apierrors.IsForbidden(err) {
+		err = m.abandon(ctx, err)
 	}
 	if err != nil && !apierrors.IsConflict(err) {
 		m.status.Message = migrate.Clip(err.Error(), 1000)

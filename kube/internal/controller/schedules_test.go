@@ -95,7 +95,7 @@ func newWorld(t *testing.T, config *rest.Config, seed int) *world {
 	kube, err1 := client.NewWithWatch(config, client.Options{})
 	owned, err2 := dependents.NewClient(config)
 	check(t, errors.Join(err1, err2))
-	w.r = &Reconciler{Client: kube, Events: new(events.FakeRecorder), Coordinators: w.coordinators(), Dependents: owned, Namespace: system, Linger: -1, Hold: w.reach}
+	w.r = &Reconciler{Client: kube, Events: new(events.FakeRecorder), Coordinators: w.coordinators(), Dependents: owned, Namespace: system, Linger: -1, Volumes: true, KeepVolumes: time.Hour, Hold: w.reach}
 	return w
 }
 
@@ -132,9 +132,14 @@ func (w *world) exists(object client.Object) bool {
 }
 
 func (w *world) run() {
+	w.createClaim()
 	w.create("%s", w.manifest)
 	w.await("the first pod", w.settled)
 	first := w.pods[0]
+	if volume := w.sandboxes[first.UID].volume; volume != "" {
+		w.claim, w.first, w.current = podspec.ClaimOf(first.Name, first.Spec.Volumes[0]), volume, volume
+	}
+	claim := w.claims[w.claim]
 	for _, kind := range []string{"ConfigMap", "PersistentVolumeClaim, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}"} {
 		w.dependents = append(w.dependents, w.create(`{apiVersion: v1, kind: %s, metadata: {name: owned,
 			ownerReferences: [{apiVersion: v1, kind: Pod, name: %s, uid: %s, controller: true, blockOwnerDeletion: true}]}}`, kind, first.Name, first.UID))
@@ -148,7 +153,9 @@ func (w *world) run() {
 		w.fail("the migration has not reached %s", w.incidentAt)
 	}
 	w.await("the owner's pods", w.settled)
-	w.judge(&first)
+	if w.judge(&first); claim != nil {
+		w.judgeStorage(claim)
+	}
 	for _, n := range w.nodes {
 		check(w.t, w.kube.Delete(w.t.Context(), n))
 	}
@@ -180,6 +187,12 @@ func (w *world) fail(format string, args ...any) {
 	for _, p := range w.pods {
 		w.t.Logf("pod %s on %s, deleted %v, owners %v: %+v", p.Name, p.Spec.NodeName, p.DeletionTimestamp, p.OwnerReferences, w.sandboxes[p.UID])
 	}
+	for _, c := range w.claims {
+		w.t.Logf("claim %s is %s with %q, deleted %v, owners %v", c.Name, c.Status.Phase, c.Spec.VolumeName, c.DeletionTimestamp, c.OwnerReferences)
+	}
+	for _, v := range w.all {
+		w.t.Logf("volume %s is %s for %s, with the policy %s", v.Name, v.Status.Phase, v.Spec.ClaimRef.Name, v.Spec.PersistentVolumeReclaimPolicy)
+	}
 	if m := w.migration; m != nil {
 		w.t.Logf("%s in step %d: %s", m.Status.Phase, m.Status.Step.Number, m.Status.Message)
 	}
@@ -193,11 +206,13 @@ func (w *world) pass(ticks int) {
 		var list corev1.PodList
 		check(w.t, w.kube.List(w.t.Context(), &list))
 		w.pods = list.Items
+		w.provision()
 		w.tick(list.DeepCopy().Items)
 		if w.kind == "Pod" && !slices.ContainsFunc(w.pods, func(p corev1.Pod) bool { return p.Name == "app" }) {
 			_ = w.kube.Create(w.t.Context(), w.object(w.manifest)) // its launcher, which the lock may deny
 		}
 		w.checkProcesses()
+		w.checkMounts()
 	}
 }
 

@@ -20,7 +20,7 @@ import (
 
 func (m *migration) enter(phase v1alpha1.Phase, format string, args ...any) {
 	m.status.Phase, m.status.Since, m.status.Message = phase, metav1.NowMicro(), fmt.Sprintf(format, args...)
-	m.step.FailingSince = nil
+	m.step.FailingSince, m.status.Progress = nil, ""
 }
 
 // elapsed returns the time spent in the current phase.

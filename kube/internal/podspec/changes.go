@@ -54,6 +54,9 @@ func Changes(pod *corev1.Pod) (all []v1alpha1.Finding) {
 		if !reflect.DeepEqual(c, after[i]) {
 			warn("", "after a restart, container %s has the migration's timeout to pass its first probe", c.Name)
 		}
+		if privilege(&c) != "" {
+			warn("make sure that the destination has the node settings that it makes", "init container %s %s, and does not run again", c.Name, privilege(&c))
+		}
 		var stale []string
 		for _, e := range c.Env {
 			if changing[fieldOf(e)] != "" {

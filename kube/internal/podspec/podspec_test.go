@@ -9,6 +9,7 @@ import (
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/api/resource"
 	"sigs.k8s.io/yaml"
 )
 
@@ -25,8 +26,8 @@ func parse(t *testing.T, fields string) *corev1.Pod {
 
 func TestBlockers(t *testing.T) {
 	claims := make(map[string]*corev1.PersistentVolumeClaim)
-	for name, mode := range map[string]corev1.PersistentVolumeAccessMode{"once": corev1.ReadWriteOnce, "many": corev1.ReadWriteMany} {
-		claims[name] = &corev1.PersistentVolumeClaim{Status: corev1.PersistentVolumeClaimStatus{AccessModes: []corev1.PersistentVolumeAccessMode{mode}}}
+	for name, mode := range map[string]corev1.PersistentVolumeAccessMode{"once": corev1.ReadWriteOnce, "web-tmp": corev1.ReadWriteOnce, "single": corev1.ReadWriteOncePod, "many": corev1.ReadWriteMany} {
+		claims[name] = &corev1.PersistentVolumeClaim{Status: corev1.PersistentVolumeClaimStatus{Phase: corev1.ClaimBound, AccessModes: []corev1.PersistentVolumeAccessMode{mode}}}
 	}
 	for _, test := range [][2]string{
 		{"", `spec: {runtimeClassName: pagurus, volumes: [{persistentVolumeClaim: {claimName: many}}, {emptyDir: {}}]}`},
@@ -43,15 +44,18 @@ func TestBlockers(t *testing.T) {
 		{"hostPID", `spec: {hostPID: true}`},
 		{"hostUsers", `spec: {hostUsers: false}`},
 		{"shareProcessNamespace", `spec: {shareProcessNamespace: true}`},
-		{"ReadWriteOnce", `spec: {volumes: [{persistentVolumeClaim: {claimName: once}}]}`},
+		{"", `spec: {volumes: [{persistentVolumeClaim: {claimName: once}}, {name: tmp, ephemeral: {}}]}`},
+		{"read-only", `spec: {volumes: [{persistentVolumeClaim: {claimName: once, readOnly: true}}]}`},
+		{"ReadWriteOncePod", `spec: {volumes: [{persistentVolumeClaim: {claimName: single}}]}`},
 		{"missing", `spec: {volumes: [{persistentVolumeClaim: {claimName: missing}}]}`},
-		{"type ephemeral", `spec: {volumes: [{ephemeral: {}}]}`},
+		{"", `spec: {volumes: [{name: v, hostPath: {}}], initContainers: [{name: i, securityContext: {privileged: true}, volumeMounts: [{name: v}]}]}`},
+		{"type hostPath", `spec: {volumes: [{name: v, hostPath: {}}], initContainers: [{name: i, volumeMounts: [{name: v}]}], containers: [{volumeMounts: [{name: v}]}]}`},
 		{"type unknown", `spec: {volumes: [{name: future}]}`},
 		{"hostPort 80", `spec: {containers: [{ports: [{hostPort: 80}]}]}`},
 		{"example.com/gpu", `spec: {containers: [{resources: {limits: {cpu: 1, example.com/gpu: 1}}}]}`},
 		{"HTTP lifecycle", `spec: {containers: [{lifecycle: {preStop: {httpGet: {port: 80}}}}]}`},
-		{"privileged", `spec: {initContainers: [{securityContext: {privileged: true}}]}`},
-		{"NET_ADMIN", `spec: {initContainers: [{securityContext: {capabilities: {add: [net_admin]}}}]}`},
+		{"privileged", `spec: {initContainers: [{restartPolicy: Always, securityContext: {privileged: true}}]}`},
+		{"NET_ADMIN", `spec: {initContainers: [{restartPolicy: Always, securityContext: {capabilities: {add: [net_admin]}}}]}`},
 	} {
 		if got := Blockers(parse(t, test[1]), claims); len(got) != min(len(test[0]), 1) || !strings.Contains(fmt.Sprint(got), test[0]) {
 			t.Errorf("%s: got %v, want %q", test[1], got, test[0])
@@ -99,5 +103,44 @@ func TestDeadlineContinues(t *testing.T) {
 	source := parse(t, `{spec: {activeDeadlineSeconds: 100}, status: {startTime: "2026-01-01T00:00:00Z"}}`)
 	if got, err := Replacement(source, Request{Node: "b", Now: source.Status.StartTime.Add(time.Minute)}); err != nil || *got.Spec.ActiveDeadlineSeconds != 40 {
 		t.Errorf("got %v, %v", got, err)
+	}
+}
+
+// Two steps with temporary claims end in the spec that one step would give.
+func TestTemporaryClaims(t *testing.T) {
+	source := parse(t, `spec: {volumes: [{persistentVolumeClaim: {claimName: data}}], containers: [{livenessProbe: {tcpSocket: {port: 80}}}]}`)
+	names := map[string]string{"data": "copy", "copy": "data"}
+	temporary, err1 := Replacement(source, Request{Node: "a", Wait: time.Minute, Claims: names, Unprobed: true})
+	final, err2 := Replacement(temporary, Request{Node: "a", Wait: time.Minute, Claims: names})
+	direct, err3 := Replacement(source, Request{Node: "a", Wait: time.Minute})
+	if err := errors.Join(err1, err2, err3); err != nil || !reflect.DeepEqual(final, direct) {
+		t.Errorf("%v: got\n%v\nwant\n%v", err, final, direct)
+	}
+	if c := temporary.Spec.Containers[0]; c.LivenessProbe != nil || c.StartupProbe != nil || ClaimOf("", temporary.Spec.Volumes[0]) != "copy" {
+		t.Errorf("the temporary pod is %v", temporary)
+	}
+}
+
+func TestUnmerge(t *testing.T) {
+	spec := func(merged string) corev1.PodSpec {
+		term := "{matchLabelKeys: [hash], mismatchLabelKeys: [tenant], labelSelector: {matchExpressions: [{key: tenant, operator: NotIn, values: [own]}" + merged + "]}}"
+		rules := "{requiredDuringSchedulingIgnoredDuringExecution: [" + term + "], preferredDuringSchedulingIgnoredDuringExecution: [{podAffinityTerm: " + term + "}]}"
+		return parse(t, "spec: {affinity: {podAffinity: "+rules+", podAntiAffinity: "+rules+"}}").Spec
+	}
+	got := spec(", {key: hash, operator: In, values: [h]}, {key: tenant, operator: NotIn, values: [t]}")
+	if Unmerge(&got); !reflect.DeepEqual(got, spec("")) {
+		t.Errorf("got %v", got.Affinity)
+	}
+}
+
+func TestFull(t *testing.T) {
+	pod, node := parse(t, `spec: {containers: [{resources: {requests: {memory: 3Gi}}}]}`), new(corev1.Node)
+	node.Status.Allocatable = corev1.ResourceList{corev1.ResourceMemory: resource.MustParse("8Gi")}
+	other := *pod
+	if why := Full(pod, 2, node, []corev1.Pod{other}); !strings.Contains(why, "memory would be 9Gi of 8Gi") {
+		t.Errorf("beside a running pod: %q", why)
+	}
+	if other.Status.Phase = corev1.PodSucceeded; Full(pod, 2, node, []corev1.Pod{other}) != "" {
+		t.Error("a pod that has ended counts")
 	}
 }

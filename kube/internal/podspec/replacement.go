@@ -63,6 +63,10 @@ type Request struct {
 	// Wait is how long its placeholders must survive their probes.
 	Wait time.Duration
 	Now  time.Time
+	// Claims maps the names of the source's claims to those of the replacement.
+	Claims map[string]string
+	// Unprobed lets a temporary pod wait without limit. Its own replacement gets the probes back.
+	Unprobed bool
 }
 
 // Replacement returns the pod that a source migrates into.
@@ -84,14 +88,20 @@ func Replacement(source *corev1.Pod, r Request) (*corev1.Pod, error) {
 	if s.ActiveDeadlineSeconds != nil && source.Status.StartTime != nil {
 		*s.ActiveDeadlineSeconds = max(*s.ActiveDeadlineSeconds-int64(r.Now.Sub(source.Status.StartTime.Time).Seconds()), 1)
 	}
-	for i := range s.InitContainers {
-		pinSubpaths(&s.InitContainers[i], source)
+	for _, c := range containersIn(s) {
+		pinSubpaths(c, source)
 	}
-	for i := range s.Containers {
-		pinSubpaths(&s.Containers[i], source)
+	useClaims(s, r.Claims)
+	Unmerge(s)
+	exemptSource(s, source)
+	var err error
+	if r.Unprobed {
+		err = removeProbes(pod)
+	} else if len(r.Claims) > 0 {
+		err = restoreProbes(pod, source)
 	}
 	deferProbes(s, int32(r.Wait.Seconds()))
-	return pod, place(pod, source, r)
+	return pod, cmp.Or(err, place(pod, source, r))
 }
 
 // CopyMetadata gives a replacement the source's labels and annotations, except for those that describe a node or sandbox.
@@ -99,12 +109,12 @@ func CopyMetadata(pod, source *corev1.Pod) {
 	ofNode := func(key string) bool { return strings.HasPrefix(key, "topology.kubernetes.io/") }
 	maps.DeleteFunc(pod.Labels, func(key, _ string) bool { return !ofNode(key) })
 	for key, value := range source.Labels {
-		if _, set := pod.Labels[key]; !set {
+		if _, set := pod.Labels[key]; !set && key != LeavingLabel {
 			metav1.SetMetaDataLabel(&pod.ObjectMeta, key, value)
 		}
 	}
 	for key, value := range source.Annotations {
-		if key != podop.Annotation && key != formerAnnotation && key != supersededAnnotation && !slices.ContainsFunc(sandboxAnnotations, func(prefix string) bool { return strings.HasPrefix(key, prefix) }) {
+		if own := []string{podop.Annotation, formerAnnotation, supersededAnnotation, probesAnnotation}; !slices.Contains(own, key) && !slices.ContainsFunc(sandboxAnnotations, func(prefix string) bool { return strings.HasPrefix(key, prefix) }) {
 			metav1.SetMetaDataAnnotation(&pod.ObjectMeta, key, value)
 		}
 	}

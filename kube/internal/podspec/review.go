@@ -72,6 +72,16 @@ func Containers(pod *corev1.Pod) []corev1.Container {
 	return slices.Concat(pod.Spec.InitContainers, pod.Spec.Containers)
 }
 
+// containersIn is Containers for changing them.
+func containersIn(s *corev1.PodSpec) (all []*corev1.Container) {
+	for _, list := range [][]corev1.Container{s.InitContainers, s.Containers} {
+		for i := range list {
+			all = append(all, &list[i])
+		}
+	}
+	return all
+}
+
 const hintRestart = "let Kubernetes restart the pod on another node"
 
 type review []v1alpha1.Finding
@@ -90,10 +100,10 @@ func Blockers(pod *corev1.Pod, claims map[string]*corev1.PersistentVolumeClaim) 
 	}
 	r.spec(pod)
 	for _, c := range Containers(pod) {
-		r.container(&c)
+		r.container(&c, Completes(pod, c.Name))
 	}
 	for _, v := range pod.Spec.Volumes {
-		r.volume(v, claims)
+		r.volume(pod, v, claims)
 	}
 	return r
 }
@@ -134,14 +144,23 @@ func (r *review) spec(pod *corev1.Pod) {
 	}
 }
 
-func (r *review) container(c *corev1.Container) {
-	if s := c.SecurityContext; s != nil {
-		r.refuse(s.Privileged != nil && *s.Privileged, hintRestart, "container %s is privileged, and may depend on its node", c.Name)
-		for _, added := range cmp.Or(s.Capabilities, new(corev1.Capabilities)).Add {
-			name := strings.TrimPrefix(strings.ToUpper(string(added)), "CAP_")
-			r.refuse(name == "NET_ADMIN" || name == "SYS_ADMIN" || name == "ALL", hintRestart, "container %s has the capability %s, and may have changed the pod's network or its node", c.Name, name)
+// privilege describes a right with which a container can change its node or the pod's network, or returns "".
+func privilege(c *corev1.Container) string {
+	s := cmp.Or(c.SecurityContext, new(corev1.SecurityContext))
+	if s.Privileged != nil && *s.Privileged {
+		return "is privileged"
+	}
+	for _, added := range cmp.Or(s.Capabilities, new(corev1.Capabilities)).Add {
+		if name := strings.TrimPrefix(strings.ToUpper(string(added)), "CAP_"); name == "NET_ADMIN" || name == "SYS_ADMIN" || name == "ALL" {
+			return "has the capability " + name
 		}
 	}
+	return ""
+}
+
+// container ignores the privileges of one that has completed. The agent finds what it has left in the pod's network.
+func (r *review) container(c *corev1.Container, completed bool) {
+	r.refuse(!completed && privilege(c) != "", hintRestart, "container %s %s, and may depend on its node or change the pod's network", c.Name, privilege(c))
 	for _, p := range c.Ports {
 		r.refuse(p.HostPort != 0, "publish it through a Service instead", "container %s has the hostPort %d", c.Name, p.HostPort)
 	}
@@ -155,21 +174,28 @@ func (r *review) container(c *corev1.Container) {
 	}
 }
 
-func (r *review) volume(v corev1.Volume, claims map[string]*corev1.PersistentVolumeClaim) {
+// mountedAtStart reports a volume that init containers have mounted, and no running container does.
+func mountedAtStart(pod *corev1.Pod, volume string) bool {
+	users := slices.DeleteFunc(Containers(pod), func(c corev1.Container) bool {
+		return !slices.ContainsFunc(c.VolumeMounts, func(m corev1.VolumeMount) bool { return m.Name == volume })
+	})
+	return len(users) > 0 && !slices.ContainsFunc(users, func(c corev1.Container) bool { return !Completes(pod, c.Name) })
+}
+
+func (r *review) volume(pod *corev1.Pod, v corev1.Volume, claims map[string]*corev1.PersistentVolumeClaim) {
 	switch {
 	case v.EmptyDir != nil:
 		r.refuse(strings.HasPrefix(string(v.EmptyDir.Medium), string(corev1.StorageMediumHugePages)), hintRestart, "volume %s has huge pages", v.Name)
 	case v.ConfigMap != nil, v.Secret != nil, v.Projected != nil, v.DownwardAPI != nil, v.NFS != nil:
-	case v.PersistentVolumeClaim != nil:
-		modes := cmp.Or(claims[v.PersistentVolumeClaim.ClaimName], new(corev1.PersistentVolumeClaim)).Status.AccessModes
-		shared := slices.Contains(modes, corev1.ReadWriteMany) || slices.Contains(modes, corev1.ReadOnlyMany) && (len(modes) == 1 || v.PersistentVolumeClaim.ReadOnly)
-		r.refuse(!shared, "use a ReadWriteMany claim or an emptyDir", "the claim %s has the access modes %v, so two nodes cannot mount it", v.PersistentVolumeClaim.ClaimName, modes)
+	case v.HostPath != nil && mountedAtStart(pod, v.Name):
+	case ClaimOf(pod.Name, v) != "":
+		r.claim(ClaimOf(pod.Name, v), v, claims[ClaimOf(pod.Name, v)])
 	default:
 		var fields map[string]any
 		encoded, _ := json.Marshal(v.VolumeSource) // an API type
 		_ = json.Unmarshal(encoded, &fields)
 		kind := cmp.Or(strings.Join(slices.Collect(maps.Keys(fields)), ""), "unknown")
-		r.refuse(true, "use an emptyDir or a ReadWriteMany claim", "volume %s has the type %s, whose content would stay behind", v.Name, kind)
+		r.refuse(true, "use an emptyDir or a claim", "volume %s has the type %s, whose content would stay behind", v.Name, kind)
 	}
 }
 

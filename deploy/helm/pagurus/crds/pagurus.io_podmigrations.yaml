@@ -38,6 +38,9 @@ spec:
     - jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
+    - jsonPath: .status.progress
+      name: Progress
+      type: string
     - jsonPath: .status.message
       name: Message
       priority: 1
@@ -151,7 +154,7 @@ spec:
               timeoutSeconds:
                 default: 900
                 description: TimeoutSeconds aborts a migration that has not committed
-                  by then.
+                  by then. If volumes are copied, it counts from the last progress.
                 format: int32
                 maximum: 86400
                 minimum: 1
@@ -346,6 +349,10 @@ spec:
                       intent and helps make sure that UIDs and names do not get conflated.
                     type: string
                 type: object
+              progress:
+                description: Progress says how much has been copied, in the phase
+                  Copying.
+                type: string
               replicas:
                 description: Replicas is always 0.
                 format: int32
@@ -371,9 +378,14 @@ spec:
                     type: string
                 type: object
               step:
-                description: Step is the current move. A pod that keeps its name needs
-                  two.
+                description: Step is the current move. A pod that keeps its name or
+                  has volumes needs two.
                 properties:
+                  copiedBytes:
+                    description: CopiedBytes counts the memory and files that were
+                      sent.
+                    format: int64
+                    type: integer
                   deadline:
                     description: Deadline is when the step aborts unless it has committed.
                     format: date-time
@@ -438,6 +450,10 @@ spec:
                           intent and helps make sure that UIDs and names do not get conflated.
                         type: string
                     type: object
+                  tried:
+                    description: Tried says that a trial pod has tested the second
+                      step, or cannot be created.
+                    type: boolean
                   wasReady:
                     description: WasReady says that the replacement must become ready.
                     type: boolean
@@ -467,6 +483,55 @@ spec:
                   - class
                   - path
                   - reason
+                  type: object
+                type: array
+              volumes:
+                description: Volumes are the claims that are copied. While there is
+                  a lock, it also keeps other pods from using them.
+                items:
+                  description: Volume is a claim whose data is copied to a new PersistentVolume.
+                  properties:
+                    claim:
+                      description: Claim has the new volume in the end, and TemporaryClaim
+                        during the copy.
+                      type: string
+                    ephemeral:
+                      description: Ephemeral says that the claim belongs to its pod.
+                      type: boolean
+                    from:
+                      description: From and To are the old and the new PersistentVolume.
+                      type: string
+                    fromPath:
+                      description: FromPath and ToPath are set for volumes of the
+                        type hostPath.
+                      type: string
+                    keptUntil:
+                      description: KeptUntil is when the old volume gets its reclaim
+                        policy back. Without it, the volume stays.
+                      format: date-time
+                      type: string
+                    manifest:
+                      description: Manifest is the original claim, as JSON.
+                      type: string
+                    name:
+                      description: Name is that in the pod's spec.
+                      type: string
+                    rebound:
+                      description: Rebound says that the claim is no longer created
+                        again if it is deleted.
+                      type: boolean
+                    temporaryClaim:
+                      type: string
+                    to:
+                      type: string
+                    toPath:
+                      type: string
+                  required:
+                  - claim
+                  - from
+                  - manifest
+                  - name
+                  - temporaryClaim
                   type: object
                 type: array
               warnings:
