@@ -128,7 +128,7 @@ func bareCluster(t testing.TB, hosts int, o kubelab.Options) *cluster {
 func newCluster(t testing.TB) *cluster {
 	c := bareCluster(t, 3, kubelab.Options{Wrapper: kubelab.AgentWrapper, LocalPath: true})
 	kubeconfig := c.installExternal()
-	c.check(c.controller().Run(c.ctx(), bin+"/migrate-kube", "controller", "--kubeconfig", kubeconfig, "-n", system, "--socket", lab.AgentSocket, "--linger=0s", "--volumes", "--leader-elect=false"))
+	c.check(c.controller().Run(c.ctx(), bin+"/migrate-kube", "controller", "--kubeconfig", kubeconfig, "-n", system, "--socket", lab.AgentSocket, "--linger=0s", "--leader-elect=false"))
 	c.awaitWebhook()
 	return c
 }

@@ -84,7 +84,7 @@ func TestDatabases(t *testing.T) {
 	_, hint, _ := strings.Cut(c.expect(2, survey, "ReadWriteOnce", "2 of 2 pods"), "copy volumes: ")
 	c.expect(1, []string{"kubectl", "auth", "can-i", "--as=system:serviceaccount:" + system + ":pagurus-controller", "get", "pv"})
 	c.sh("cd " + root + "; " + hint[:strings.Index(hint, ")")])
-	c.await("the new controller", func() bool { _, code := c.try(survey...); return code == 0 })
+	c.expect(0, survey)
 
 	claims := func() string {
 		return c.kubectl("get", "pvc", `-o=jsonpath={range .items[*]}{.metadata['name', 'labels', 'ownerReferences']} {.metadata.annotations.example\.com/backup} {.status.phase};{end}`)

@@ -99,12 +99,15 @@ func testBudget(c *cluster) {
 	c.guard("redis")
 	c.observe(new(v1alpha1.PodMigrationList), func(object any) {
 		if m, ok := object.(*v1alpha1.PodMigration); ok {
-			if moving[m.Name] = true; m.Status.Downtime != nil || m.Status.Phase.Final() {
+			if moving[m.Name] = true; m.Status.Step.Number == 0 || m.Status.Downtime != nil || m.Status.Phase.Final() {
 				delete(moving, m.Name)
 			}
 			c.equal("several pods migrate at once", len(moving) > 1, false)
 		}
 	})
+	for _, p := range c.pods("redis")[:2] { // as two replicas of the webhook do
+		c.applyf(`{apiVersion: pagurus.io/v1alpha1, kind: PodMigration, metadata: {name: %s, labels: {%s: "true"}}, spec: {podName: %[1]s}}`, p.Name, v1alpha1.EvictionLabel)
+	}
 	c.expect(0, drain(nodeA), "the disruption budget redis")
 	c.progress(clients)
 	c.equal("nodes", c.kubectl("get", "pods", "-o=jsonpath={.items[*].spec.nodeName}"), "host-b host-b host-b")

@@ -144,6 +144,11 @@ func testBothEnds(c *cluster) {
 	address, _ := c.service("redis")
 	server := c.create("redis", nodeA, nil, "sh", "-c", "redis-server --protected-mode no --save '' >/dev/null & exec checker "+address)
 	clients := []checker{c.checkerInPod("client", nodeA, "-connections=10", "-pause=1ms", "-churn", address, server.Status.PodIP+":6379"), c.logOf("redis", "redis")}
+	c.t.Cleanup(func() {
+		if c.t.Failed() {
+			c.t.Log(c.try("sh", "-c", "for pod in redis client; do kubectl exec -n "+c.namespace+" $pod -- netstat -tnp | grep -v TIME_WAIT; done"))
+		}
+	})
 	for range 3 {
 		c.progress(clients...)
 		first, second := c.start("redis", v1alpha1.Spec{}), c.start("client", v1alpha1.Spec{})
@@ -196,7 +201,7 @@ func testSharedClaim(c *cluster) {
 {"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": %[2]q},
  "spec": {"capacity": {"storage": "1Gi"}, "accessModes": ["ReadWriteMany"], "hostPath": {"path": %[3]q, "type": "DirectoryOrCreate"}}}
 {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": %[2]q},
- "spec": {"volumeName": %[2]q, "accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}}
+ "spec": {"volumeName": %[2]q, "storageClassName": "", "accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}}
 END`, c.namespace, name, path))
 		c.create(name, nodeA, func(s *corev1.PodSpec) {
 			s.Volumes = []corev1.Volume{{Name: "claim", VolumeSource: corev1.VolumeSource{PersistentVolumeClaim: &corev1.PersistentVolumeClaimVolumeSource{ClaimName: name}}}}

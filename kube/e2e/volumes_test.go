@@ -15,6 +15,7 @@ func TestVolumes(t *testing.T) {
 	c.run("Disks", testDisks)
 	c.run("Room", testRoom)
 	c.run("Slow", testSlowCopy)
+	c.run("Exits", testExitsBetweenSteps)
 	c.run("Uninstall", testUninstall)
 }
 
@@ -145,6 +146,30 @@ func testSlowCopy(c *cluster) {
 	c.equal("the file", c.exec("redis", "md5sum </v/file"), sum)
 }
 
+// A program ends in the temporary pod. A Job that completes there has migrated, and a crash is reported.
+func testExitsBetweenSteps(c *cluster) {
+	const program = `containers: [{name: main, ` + withImage + `, command: [sh, -c, "until [ -s /tmp/exit ]; do sleep 1; done; exit $(cat /tmp/exit)"]}]`
+	exit := func(app, point, code, until string) *v1alpha1.PodMigration {
+		release := c.holdController("end")
+		m := c.start(app, v1alpha1.Spec{})
+		release(func() { release = c.holdController(point) })
+		release(func() {
+			c.kubectl("exec", c.refresh(m).Pod.Name, "--", "sh", "-c", "(sleep 1; echo "+code+" >/tmp/exit) >/dev/null 2>&1 &")
+			c.kubectl("wait", "pod/"+m.Status.Pod.Name, "--for=jsonpath="+until)
+		})
+		return m
+	}
+	c.claim("local-path")
+	c.applyf("{apiVersion: batch/v1, kind: Job, metadata: {name: job}, spec: {template: {metadata: {labels: {app: job}}, spec: {restartPolicy: Never, %s, %s}}}}", program, onClaim)
+	c.awaitReady("job")
+	c.awaitPhase(exit("job", "bound", "0", "{.status.phase}=Succeeded"), v1alpha1.Succeeded)
+	c.kubectl("wait", "job/job", "--for=condition=Complete")
+	c.equal("the claims", c.kubectl("get", "pvc", "-o=name"), "persistentvolumeclaim/data")
+
+	c.workload("Pod", "crash", program)
+	c.awaitPhase(exit("crash", "created", "7", "{.status.containerStatuses[0].restartCount}=1"), v1alpha1.Incomplete)
+}
+
 // Pagurus and both pods go away right after the commit. No pod starts until it is back, and then with the latest data.
 func testUninstall(c *cluster) {
 	c.claim("local-path")
@@ -161,6 +186,7 @@ func testUninstall(c *cluster) {
 		c.kill(c.controller())
 	})
 	c.awaitPhase(m, v1alpha1.Incomplete)
+	c.kubectl("wait", "replicasets", "--all", `--for=jsonpath={.metadata.annotations.pagurus\.io/unlocked-by}`)
 	c.awaitReady("redis")
 	c.await("the key", func() bool { return c.exec("redis", "redis-cli get written || true") == "later" })
 	c.equal("the old volume has a time limit", m.Status.Volumes[0].KeptUntil != nil, false)

@@ -35,7 +35,7 @@ func newCheck(c *connection) *cobra.Command {
 	cmd := s.command("check", "Check whether a pod, or each pod of a namespace or node, can migrate")
 	cmd.Use, cmd.Args = "check [[NAMESPACE/]POD]", cobra.MaximumNArgs(1)
 	cmd.Long = "Checks one pod, or lists which pods of a namespace or node can migrate and why the others cannot.\n" +
-		"The list leaves out pods that have ended or belong to their node. The exit code is 2 if any pod cannot migrate."
+		"The list leaves out pods that have ended or belong to their node or to Pagurus. The exit code is 2 if any pod cannot migrate."
 	cmd.Flags().StringVarP(&c.overrides.Context.Namespace, "namespace", "n", "", "check the pods of this `NAMESPACE`")
 	cmd.Flags().StringVar(&s.node, "node", "", "check the pods of this `NODE`, in all namespaces unless one is given")
 	cmd.Flags().Lookup("json").Usage = "print the PodMigration, or the list, as JSON"
@@ -81,7 +81,7 @@ func (s *survey) pods(ctx context.Context) ([]corev1.Pod, error) {
 	err := s.client.List(ctx, &all, options...)
 	return slices.DeleteFunc(all.Items, func(p corev1.Pod) bool {
 		kind, _ := podspec.Controller(p.OwnerReferences)
-		return kind == podspec.DaemonSet || p.Annotations[corev1.MirrorPodAnnotationKey] != "" || podspec.Ended(&p)
+		return kind == podspec.DaemonSet || p.Annotations[corev1.MirrorPodAnnotationKey] != "" || podspec.Ended(&p) || p.Labels["app.kubernetes.io/name"] == "pagurus"
 	}), err
 }
 

@@ -42,7 +42,7 @@ type controllerOptions struct {
 	*connection
 	socket, stateDir, coordinatorNodes, probes, metrics string
 	linger, keepVolumes                                 time.Duration
-	leaderElect, volumes                                bool
+	leaderElect                                         bool
 }
 
 func newController(c *connection) *cobra.Command {
@@ -61,7 +61,6 @@ func newController(c *connection) *cobra.Command {
 	flags.StringVar(&o.coordinatorNodes, "coordinator-nodes", "", "label `SELECTOR` of the nodes that may run a coordinator")
 	flags.StringVar(&o.probes, "probe-address", "", "`ADDRESS` at which to serve /readyz")
 	flags.DurationVar(&o.linger, "linger", -time.Second, "default time for which a source pod outlives the hand-over; negative: as long as each needs")
-	flags.BoolVar(&o.volumes, "volumes", false, "copy ReadWriteOnce and ephemeral claims; needs the chart's volumes.enabled")
 	flags.DurationVar(&o.keepVolumes, "keep-volumes", 24*time.Hour, "time for which the old volume of a copied claim is kept")
 	flags.StringVar(&o.metrics, "metrics-address", "", "`ADDRESS` at which to serve /metrics")
 	flags.BoolVar(&o.leaderElect, "leader-elect", true, "hold a Lease, so that only one replica reconciles")
@@ -92,7 +91,7 @@ func (o *controllerOptions) run(ctx context.Context) error {
 	m.GetWebhookServer().Register("/owners", &admission.Webhook{Handler: dependents.Webhook{Client: o.client}})
 	m.GetWebhookServer().Register("/endpoints", &admission.Webhook{Handler: endpoints.Webhook{Client: o.client}})
 	r := &controller.Reconciler{
-		Client: o.client, Events: m.GetEventRecorder("pagurus.io/migrate-kube"), Namespace: o.namespace, Linger: o.linger, Volumes: o.volumes, KeepVolumes: o.keepVolumes,
+		Client: o.client, Events: m.GetEventRecorder("pagurus.io/migrate-kube"), Namespace: o.namespace, Linger: o.linger, KeepVolumes: o.keepVolumes,
 		Hold: func(point string) { faultpoint.Hold(directory(o.stateDir), point) },
 	}
 	if r.Dependents, err = dependents.NewClient(o.config); err != nil {

@@ -35,7 +35,7 @@ func run(dir string, count int) error {
 			return err
 		}
 	}
-	fmt.Println("ready")
+	fmt.Fprintln(os.Stdout, "ready")
 	const batch = 8
 	page := make([]byte, pageBytes)
 	for range time.Tick(time.Second * batch * pageBytes / bytesPerSecond) {

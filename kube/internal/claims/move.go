@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	authorizationv1 "k8s.io/api/authorization/v1"
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/api/equality"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -28,6 +29,14 @@ const (
 	provisionedAnnotation  = "pv.kubernetes.io/provisioned-by"
 	nodeAnnotation         = "volume.kubernetes.io/selected-node"
 )
+
+// Enabled reports whether the chart has granted the rights on volumes. Unlike a flag, they apply to all replicas at once.
+func Enabled(ctx context.Context, kube client.Client) (bool, error) {
+	var review authorizationv1.SelfSubjectAccessReview
+	review.Spec.ResourceAttributes = &authorizationv1.ResourceAttributes{Verb: "patch", Resource: "persistentvolumes"}
+	err := kube.Create(ctx, &review)
+	return review.Status.Allowed, err
+}
 
 // A Move is one claim of a PodMigration.
 type Move struct {

@@ -85,7 +85,11 @@ func (m Move) Bind(ctx context.Context) error {
 	case err1 != nil || err2 != nil:
 		return cmp.Or(err1, err2)
 	case claim.DeletionTimestamp != nil:
-		return m.awaitDeletion(ctx, claim)
+		user, err := m.unprotect(ctx, claim.Name)
+		if user != "" {
+			return Pending(fmt.Sprintf("pod %s to release the claim %s", user, claim.Name))
+		}
+		return cmp.Or[error](err, Pending("the deletion of the old claim "+claim.Name))
 	case claim.UID == "":
 		claim = m.like(original, m.Claim)
 		if claim.Spec.VolumeName = m.To; original.Annotations[nodeAnnotation] != "" {
@@ -102,14 +106,14 @@ func (m Move) Bind(ctx context.Context) error {
 	return Pending(fmt.Sprintf("the claim %s to be bound to volume %s", m.Claim, m.To))
 }
 
-// awaitDeletion does not wait for pods that have ended, such as those of a backup Job, although Kubernetes would.
-func (m Move) awaitDeletion(ctx context.Context, claim *corev1.PersistentVolumeClaim) error {
-	user, err := m.user(ctx, claim.Name, func(p *corev1.Pod) bool { return p.Spec.NodeName == "" })
-	if err != nil || user != "" {
-		return cmp.Or[error](err, Pending(fmt.Sprintf("pod %s to release the claim %s", user, claim.Name)))
+// unprotect lets a deleted claim go, or returns a pod that still uses it. Kubernetes would also wait for pods that have ended, such as a Job's.
+func (m Move) unprotect(ctx context.Context, name string) (user string, err error) {
+	claim, err1 := m.claim(ctx, name)
+	user, err2 := m.user(ctx, name, func(p *corev1.Pod) bool { return p.Spec.NodeName == "" })
+	if err := cmp.Or(err1, err2); err != nil || user != "" || claim.DeletionTimestamp == nil {
+		return user, err
 	}
-	err = edit(ctx, m.Client, claim, func() { controllerutil.RemoveFinalizer(claim, protectionFinalizer) })
-	return cmp.Or[error](client.IgnoreNotFound(err), Pending("the deletion of the old claim "+claim.Name))
+	return "", client.IgnoreNotFound(edit(ctx, m.Client, claim, func() { controllerutil.RemoveFinalizer(claim, protectionFinalizer) }))
 }
 
 // Settle ends a move that is Rebound. ending says that the pod's controller is being deleted with its dependents.
@@ -133,7 +137,11 @@ func (m Move) Settle(ctx context.Context, ending bool, keepUntil time.Time) erro
 	if err := m.settleVolumes(ctx, keepUntil); err != nil {
 		return err
 	}
-	return m.delete(ctx, temporary)
+	if err := m.delete(ctx, temporary); err != nil || temporary.UID == "" {
+		return err
+	}
+	_, err := m.unprotect(ctx, temporary.Name)
+	return err
 }
 
 func (m Move) restoreMetadata(ctx context.Context, claim, original *corev1.PersistentVolumeClaim, owners []metav1.OwnerReference) error {

@@ -62,7 +62,11 @@ type Sweeper struct{ Client client.Client }
 // Start runs until ctx ends.
 func (s Sweeper) Start(ctx context.Context) error {
 	for wait.Sleep(ctx, 30*time.Second) {
-		if err := s.Sweep(ctx, time.Now()); err != nil {
+		enabled, err := Enabled(ctx, s.Client)
+		if enabled {
+			err = s.Sweep(ctx, time.Now())
+		}
+		if err != nil {
 			slog.Warn("cannot reclaim old volumes", "error", err)
 		}
 	}

@@ -17,6 +17,7 @@ import (
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
 	"github.com/pagurus-project/pagurus/kube/api/v1alpha1"
+	"github.com/pagurus-project/pagurus/kube/internal/budget"
 	"github.com/pagurus-project/pagurus/kube/internal/podspec"
 	"github.com/pagurus-project/pagurus/migrate"
 )
@@ -122,13 +123,37 @@ func (m *migration) conflict(ctx context.Context) ([]v1alpha1.Finding, error) {
 		switch step := &other.Status.Step; {
 		case step.Number == 0 || !other.Involves(m.Spec.PodName):
 		case step.Replacement.Name == m.Spec.PodName:
-			m.status.Since = metav1.NowMicro()
-			return nil, waitFor("PodMigration %s to finish", other.Name)
+			return nil, m.queue("PodMigration %s to finish", other.Name)
 		default:
 			return blocker(migrate.CodeBusy, "wait until that has ended", "PodMigration %s is already migrating the pod", other.Name), nil
 		}
 	}
-	return nil, err
+	if err != nil || !m.evicts() {
+		return nil, err
+	}
+	return nil, m.awaitBudget(ctx, slices.DeleteFunc(all.Items, func(other v1alpha1.PodMigration) bool { return other.Status.Step.Number == 0 }))
+}
+
+// awaitBudget repeats the webhook's decision, because each of its replicas may have accepted an eviction at the same moment.
+func (m *migration) awaitBudget(ctx context.Context, admitted []v1alpha1.PodMigration) error {
+	pod, err := m.pod(ctx, v1alpha1.Pod{Name: m.Spec.PodName})
+	if pod == nil {
+		return err
+	}
+	name, err := budget.Exhausted(ctx, m.kube, pod, admitted, false)
+	if name == "" {
+		return err
+	}
+	m.again = retryEvery
+	return m.queue("the disruption budget %s", name)
+}
+
+// queue is waitFor, for a wait that must not count as an outage. It rarely writes the status, since each write causes another call.
+func (m *migration) queue(format string, args ...any) error {
+	if m.status.Phase == v1alpha1.Pending && m.elapsed() > outageTimeout/10 {
+		m.status.Since = metav1.NowMicro()
+	}
+	return waitFor(format, args...)
 }
 
 // review finds the blockers that Kubernetes's objects show.

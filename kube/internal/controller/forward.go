@@ -131,13 +131,7 @@ func (m *migration) finish(ctx context.Context) error {
 			return waitFor("the kubelet on %s to remove pod %s", source.Spec.NodeName, source.Name)
 		}
 	}
-	if !deleted(replacement) { // its owner may well have deleted it
-		for _, s := range podspec.Statuses(replacement) {
-			if ended := cmp.Or(s.LastTerminationState.Terminated, s.State.Terminated); ended != nil && ended.ExitCode != 0 && replacement.Status.Phase != corev1.PodSucceeded {
-				m.lose("container %s exited with code %d soon after the migration", s.Name, ended.ExitCode)
-			}
-		}
-	}
+	m.noteExits(replacement)
 	if m.temporary() {
 		return m.rename(ctx, replacement)
 	}
@@ -145,6 +139,20 @@ func (m *migration) finish(ctx context.Context) error {
 		return cmp.Or(err, waitFor("the rollout to end pod %s", m.step.Replacement.Name))
 	}
 	return m.conclude(ctx)
+}
+
+// noteExits reports the containers that have ended in a replacement, unless its owner has deleted it.
+func (m *migration) noteExits(pod *corev1.Pod) {
+	if deleted(pod) || pod.Status.Phase == corev1.PodSucceeded {
+		return
+	}
+	for _, s := range podspec.Statuses(pod) {
+		if ended := cmp.Or(s.LastTerminationState.Terminated, s.State.Terminated); ended != nil && ended.ExitCode != 0 {
+			m.lose("container %s exited with code %d soon after the migration", s.Name, ended.ExitCode)
+		} else if s.RestartCount > 0 {
+			m.warn(finding(migrate.CodeLost, "", "container %s exited with code 0 soon after the migration, and was restarted", s.Name))
+		}
+	}
 }
 
 func (m *migration) conclude(ctx context.Context) error {

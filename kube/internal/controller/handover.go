@@ -28,6 +28,9 @@ func (m *migration) handOver(ctx context.Context) error {
 		return err
 	}
 	if m.step.HandedOver == nil {
+		if m.step.Number > 1 {
+			m.noteExits(source)
+		}
 		if err := m.afterCopy(ctx, "retired", claims.Move.Retire); err != nil {
 			return err
 		}

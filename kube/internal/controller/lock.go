@@ -11,8 +11,10 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
+	"github.com/pagurus-project/pagurus/internal/wait"
 	"github.com/pagurus-project/pagurus/kube/api/v1alpha1"
 	"github.com/pagurus-project/pagurus/kube/internal/podspec"
 )
@@ -72,6 +74,21 @@ func (m *migration) unlock(ctx context.Context, replacement *corev1.Pod) error {
 	}
 	m.status.Lock = nil
 	return nil
+}
+
+// wakeOwner annotates the controller of a pod that has ended during the migration. After the lock's denials, it would back off for minutes.
+func (m *migration) wakeOwner(ctx context.Context) error {
+	if m.step.Number == 0 {
+		return nil
+	}
+	if pod, err := m.pod(ctx, cmp.Or(m.status.Pod, m.status.Source)); err != nil || !deleted(pod) && !podspec.Ended(pod) {
+		return err
+	}
+	controller, _, err := m.readOwners(ctx)
+	if err != nil || controller == nil || controller.UID == "" || !wait.Sleep(ctx, propagation) {
+		return err
+	}
+	return m.kube.Patch(ctx, controller, client.RawPatch(types.MergePatchType, fmt.Appendf(nil, `{"metadata": {"annotations": {"pagurus.io/unlocked-by": %q}}}`, m.UID)))
 }
 
 // awaitPolicy waits until the admission policy knows the saved lock, or that there is none. like is a pod that admission accepts.

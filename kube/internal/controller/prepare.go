@@ -11,7 +11,6 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	apierrors "k8s.io/apimachinery/pkg/api/errors"
-	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 
 	"github.com/pagurus-project/pagurus/coordinator/api"
@@ -169,10 +168,8 @@ func (m *migration) unlessQuotaReturns(ctx context.Context, err error) error {
 	if err == nil || m.Spec.CheckOnly || !strings.Contains(err.Error(), "exceeded quota") || !m.othersMayHoldQuota(ctx) {
 		return err
 	}
-	if m.again = retryEvery; m.status.Phase == v1alpha1.Pending {
-		m.status.Since = metav1.NowMicro()
-	}
-	return waitFor("another migration to return its share of the quota")
+	m.again = retryEvery
+	return m.queue("another migration to return its share of the quota")
 }
 
 // othersMayHoldQuota reports another migration of the namespace that has two pods.

@@ -53,8 +53,7 @@ type Reconciler struct {
 	Namespace string
 	// Linger replaces the default of spec.lingerSeconds, unless it is negative.
 	Linger time.Duration
-	// Volumes allows copying claims, and KeepVolumes is how long their old volumes are kept.
-	Volumes     bool
+	// KeepVolumes is how long the old volume of a copied claim is kept.
 	KeepVolumes time.Duration
 	// Hold is called at the points at which tests kill a component.
 	Hold func(point string)
@@ -76,11 +75,7 @@ func (r *Reconciler) Aliases() *alias.Registry {
 
 // Register adds the reconciler to a manager.
 func (r *Reconciler) Register(m ctrl.Manager) error {
-	err := m.Add(r.Aliases())
-	if err == nil && r.Volumes {
-		err = m.Add(claims.Sweeper{Client: r.Client})
-	}
-	if err != nil {
+	if err := errors.Join(m.Add(r.Aliases()), m.Add(claims.Sweeper{Client: r.Client})); err != nil {
 		return err
 	}
 	return ctrl.NewControllerManagedBy(m).For(&v1alpha1.PodMigration{}).WithOptions(controller.Options{MaxConcurrentReconciles: 16}).Complete(r)
@@ -192,6 +187,9 @@ func (m *migration) markActive(ctx context.Context, active bool) error {
 // retire releases a migration that has ended, and returns when to look at it again.
 func (m *migration) retire(ctx context.Context) (time.Duration, error) {
 	if m.Labels[ActiveLabel] != "" && !m.Spec.CheckOnly {
+		if err := m.wakeOwner(ctx); client.IgnoreNotFound(err) != nil && !apierrors.IsForbidden(err) {
+			return 0, err
+		}
 		if err := m.kube.Delete(ctx, m.witness()); client.IgnoreNotFound(err) != nil && !apierrors.IsForbidden(err) {
 			return 0, err
 		}

@@ -65,6 +65,8 @@ func (m *migration) abandonName(ctx context.Context, temporary *corev1.Pod, why 
 	if err != nil {
 		return err
 	}
-	m.lose("it is now pod %s, and could not take its name back: %s", temporary.Name, why)
+	if m.noteExits(temporary); m.keepsName() {
+		m.lose("it is now pod %s, and could not take its name back: %s", temporary.Name, why)
+	}
 	return m.conclude(ctx)
 }

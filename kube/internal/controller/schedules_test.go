@@ -95,7 +95,7 @@ func newWorld(t *testing.T, config *rest.Config, seed int) *world {
 	kube, err1 := client.NewWithWatch(config, client.Options{})
 	owned, err2 := dependents.NewClient(config)
 	check(t, errors.Join(err1, err2))
-	w.r = &Reconciler{Client: kube, Events: new(events.FakeRecorder), Coordinators: w.coordinators(), Dependents: owned, Namespace: system, Linger: -1, Volumes: true, KeepVolumes: time.Hour, Hold: w.reach}
+	w.r = &Reconciler{Client: kube, Events: new(events.FakeRecorder), Coordinators: w.coordinators(), Dependents: owned, Namespace: system, Linger: -1, KeepVolumes: time.Hour, Hold: w.reach}
 	return w
 }
 

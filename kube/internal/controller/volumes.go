@@ -61,7 +61,9 @@ func (m *migration) planVolumes(ctx context.Context, pod *corev1.Pod, all map[st
 		if !podspec.Copied(v, claim) || slices.ContainsFunc(m.status.Volumes, func(known v1alpha1.Volume) bool { return known.Claim == claim.Name }) {
 			continue
 		}
-		if !m.r.Volumes {
+		if enabled, err := claims.Enabled(ctx, m.kube); err != nil {
+			return nil, err
+		} else if !enabled {
 			return blocker(migrate.CodeWorkload, "let Pagurus copy volumes: helm upgrade pagurus deploy/helm/pagurus -n "+m.r.Namespace+" --reset-then-reuse-values --set volumes.enabled=true",
 				"the claim %s has the access modes %v, so its data must be copied to a new volume", claim.Name, claim.Status.AccessModes), nil
 		}
@@ -190,7 +192,7 @@ func (m *migration) settleVolumes(ctx context.Context) error {
 	}
 	for _, v := range m.status.Volumes {
 		if v.KeptUntil == nil {
-			m.warn(finding(migrate.CodeCarried, "delete it when you no longer need it", "the old volume %s of the claim %s is kept", v.From, v.Claim))
+			m.warn(finding(migrate.CodeCarried, `to have its provisioner delete it, run: kubectl patch pv `+v.From+` -p '{"spec": {"persistentVolumeReclaimPolicy": "Delete"}}'`, "the old volume %s of the claim %s is kept", v.From, v.Claim))
 		}
 	}
 	return nil

@@ -23,6 +23,7 @@ import (
 	"sigs.k8s.io/controller-runtime/pkg/webhook/admission"
 
 	"github.com/pagurus-project/pagurus/kube/api/v1alpha1"
+	"github.com/pagurus-project/pagurus/kube/internal/budget"
 	"github.com/pagurus-project/pagurus/kube/internal/controller"
 	"github.com/pagurus-project/pagurus/kube/internal/metrics"
 	"github.com/pagurus-project/pagurus/kube/internal/podspec"
@@ -103,7 +104,7 @@ func (w *Webhook) decide(ctx context.Context, key client.ObjectKey, uid *types.U
 		return allow, nil
 	}
 	failure := cmp.Or(controller.Returned(all.Items, pod), verdict(controller.Attempts(all.Items, string(pod.UID))))
-	switch busy, err := w.exhaustedBudget(ctx, pod, all.Items, failure != ""); {
+	switch busy, err := budget.Exhausted(ctx, w.Client, pod, all.Items, failure != ""); {
 	case failure != "" && w.Required:
 		return retry("the namespace requires migration, but pod %s cannot migrate: %s", pod.Name, failure), nil
 	case err != nil || busy != "":

@@ -55,7 +55,7 @@ func Changes(pod *corev1.Pod) (all []v1alpha1.Finding) {
 			warn("", "after a restart, container %s has the migration's timeout to pass its first probe", c.Name)
 		}
 		if privilege(&c) != "" {
-			warn("make sure that the destination has the node settings that it makes", "init container %s %s, and does not run again", c.Name, privilege(&c))
+			warn("only common TCP sysctls are copied; make sure that the pod needs no other setting that it has made", "init container %s %s, and does not run again", c.Name, privilege(&c))
 		}
 		var stale []string
 		for _, e := range c.Env {

@@ -23,7 +23,9 @@ func Unfit(pod *corev1.Pod, node *corev1.Node) string {
 		taints = append(taints, corev1.Taint{Key: corev1.TaintNodeUnschedulable, Effect: corev1.TaintEffectNoSchedule})
 	}
 	binding := func(t *corev1.Taint) bool { return t.Effect != corev1.TaintEffectPreferNoSchedule }
-	if taint, found := scheduling.FindMatchingUntoleratedTaint(logr.Discard(), taints, pod.Spec.Tolerations, binding, true); found {
+	if taint, found := scheduling.FindMatchingUntoleratedTaint(logr.Discard(), taints, pod.Spec.Tolerations, binding, true); taint.Key == corev1.TaintNodeUnschedulable {
+		return node.Name + " is cordoned"
+	} else if found {
 		return fmt.Sprintf("%s has the untolerated taint %s", node.Name, taint.Key)
 	}
 	if matches, err := nodeaffinity.GetRequiredNodeAffinity(pod).Match(node); err == nil && !matches {

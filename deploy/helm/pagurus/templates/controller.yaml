@@ -25,9 +25,8 @@ spec:
             - --probe-address=:8081
             - --metrics-address=:8080
             - {{ printf "--coordinator-nodes=%s" .Values.coordinatorNodes | quote }}
-            {{- if (.Values.volumes).enabled }}
-            - --volumes
-            - --keep-volumes={{ default "24h" .Values.volumes.keep }}
+            {{- with (.Values.volumes).keep }}
+            - --keep-volumes={{ . }}
             {{- end }}
             {{- with .Values.linger }}
             - --linger={{ . }}

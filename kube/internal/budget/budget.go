@@ -1,4 +1,5 @@
-package eviction
+// Package budget applies PodDisruptionBudgets to migrations. Any goroutine may call it.
+package budget
 
 import (
 	"context"
@@ -14,13 +15,13 @@ import (
 	"github.com/pagurus-project/pagurus/kube/internal/podspec"
 )
 
-// exhaustedBudget returns the name of a disruption budget that has no room for migrating or evicting a pod, or "".
+// Exhausted returns the name of a disruption budget that has no room for migrating or evicting a pod, or "".
 //
 // A migration keeps its pod available, so one at a time is always allowed; further ones must fit into the budget. An eviction
 // must wait for all of them: while a pod and its replacement are both ready, the API server would allow one too many.
-func (w *Webhook) exhaustedBudget(ctx context.Context, pod *corev1.Pod, all []v1alpha1.PodMigration, evicting bool) (string, error) {
+func Exhausted(ctx context.Context, kube client.Client, pod *corev1.Pod, all []v1alpha1.PodMigration, evicting bool) (string, error) {
 	var budgets policyv1.PodDisruptionBudgetList
-	if err := w.Client.List(ctx, &budgets, client.InNamespace(pod.Namespace)); err != nil {
+	if err := kube.List(ctx, &budgets, client.InNamespace(pod.Namespace)); err != nil {
 		return "", err
 	}
 	for _, budget := range budgets.Items {
@@ -29,7 +30,7 @@ func (w *Webhook) exhaustedBudget(ctx context.Context, pod *corev1.Pod, all []v1
 			continue
 		}
 		var pods corev1.PodList
-		if err := w.Client.List(ctx, &pods, client.InNamespace(pod.Namespace), client.MatchingLabelsSelector{Selector: selector}); err != nil {
+		if err := kube.List(ctx, &pods, client.InNamespace(pod.Namespace), client.MatchingLabelsSelector{Selector: selector}); err != nil {
 			return "", err
 		}
 		if moving, settled := count(pods.Items, all); moving > 0 && (evicting || settled <= budget.Status.DesiredHealthy) {
